@@ -256,7 +256,7 @@ impl fmt::Display for Reply {
     }
 }
 
-/// A transaction in a trace: its teller, its lane, and its place on that.
+/// Shows a transaction's id in a trace: the transaction client, its request slot, and the sequence number in that slot.
 pub(crate) struct ShortId(pub(crate) OpId);
 
 impl fmt::Display for ShortId {

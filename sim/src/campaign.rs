@@ -25,7 +25,7 @@ pub const OF_PAGES: [Mark; 5] =
 /// Branches that only the workloads `feed` and `staleness` reach.
 pub const OF_FEEDS: [Mark; 3] = [Mark::FeedFailedOver, Mark::FeedPositionGone, Mark::AnsweredAlone];
 
-/// How often what happened, in one run or in many.
+/// The counts of what happened, in one run or in many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Operations by outcome.
@@ -40,16 +40,16 @@ pub struct Tally {
     pub keys_undecided: u64,
     /// States of chains that were chosen.
     pub chosen: u64,
-    /// Unsynced changes that crashes took.
+    /// The number of unsynced changes that crashes lost.
     pub lost_changes: u64,
-    /// Events.
+    /// The number of events simulated.
     pub events: u64,
     /// Virtual time, in microseconds.
     pub virtual_micros: u64,
 }
 
 impl Tally {
-    /// Adds another.
+    /// Adds the counts of another tally to this one.
     pub fn add(&mut self, more: &Self) {
         add(&mut self.operations, &more.operations);
         add(&mut self.faults, &more.faults);
@@ -66,7 +66,7 @@ impl Tally {
 /// The totals of many runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Campaign {
-    /// Runs.
+    /// The number of runs.
     pub seeds: u64,
     /// Runs that broke a promise.
     pub failed: u64,
@@ -103,7 +103,7 @@ impl Campaign {
         FaultKind::ALL.iter().copied().filter(|kind| !self.tally.faults.contains_key(kind)).collect()
     }
 
-    /// Operations of 1000 that succeeded.
+    /// Returns how many of every 1000 operations succeeded.
     pub fn success_permille(&self) -> u64 {
         let all: u64 = self.tally.operations.values().sum();
         self.tally.operations.get(&Outcome::Ok).copied().unwrap_or(0) * 1000 / all.max(1)

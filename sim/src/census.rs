@@ -1,7 +1,7 @@
-//! What only the simulator sees of every key's chain: who proposed, promised and accepted what.
+//! The census of every key's Paxos register, which only the simulator sees: who proposed, promised and accepted what.
 //!
-//! **Promise.** The invariants of the chain are looked at directly, at every step of every node, and not only by what
-//! clients are told of them. Nothing here is known to any node.
+//! **Promise.** The invariants of Paxos are checked directly, at every step of every node, and not only through the
+//! answers that clients get. Nothing here is known to any node.
 //!
 //! - One state per ballot. Checked for every proposal that is sent, whoever sends it.
 //! - A replica's promised and accepted ballots only grow, and the promised one is never lower. Checked at every change
@@ -11,8 +11,8 @@
 //! - An operation makes one version. Checked then too, with the rounds that made the chosen state.
 //! - The eventual view shows versions of chosen states only. Checked when a version of a chain appears in it.
 //!
-//! **Terms.** A *vote* is a durable acceptance. A state is *chosen* when a majority of the key's homes have voted for
-//! its ballot.
+//! **Terms.** A *vote* is a durable acceptance. A state is *chosen* when a majority of the key's replicas have voted
+//! for its ballot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ use quorate_ring::{NodeId, RingEpoch};
 use crate::judge::Violation;
 use crate::message::Key;
 
-/// Violations kept of a run: one is enough, a broken rule shows itself thousands of times.
+/// The most violations kept for one run. One is enough, and a broken rule shows itself thousands of times.
 const VIOLATIONS_MAX: usize = 16;
 
 /// Something that happened to a key's chain.
@@ -66,7 +66,7 @@ pub(crate) struct Applied {
     pub(crate) result: Option<Bytes>,
 }
 
-/// Where a replica stands.
+/// The ballots that a replica has promised and accepted for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ChainPosition {
     pub(crate) promised: Ballot,
@@ -101,7 +101,7 @@ struct Chain {
     /// The operations of the chosen states, and of the states that those were built on. A state's own table forgets
     /// operations, because within one round a client may go on in its request slot.
     contained: BTreeMap<OpId, Applied>,
-    /// The ballot of the state that each of those was added to.
+    /// For each operation in a chosen state, the ballot of the state that the operation was added to.
     added_at: BTreeMap<OpId, Ballot>,
     /// The ballot of the newest chosen state whose operations are in `contained`.
     gathered: Ballot,
@@ -118,7 +118,7 @@ pub(crate) struct Census {
     pub(crate) violations: Vec<Violation>,
 }
 
-/// Whether these votes make what was proposed at a ballot chosen.
+/// Tells whether a set of votes is enough to choose the proposal of a ballot.
 type IsMajority<'a> = dyn Fn(Ballot, &BTreeSet<NodeId>) -> bool + 'a;
 
 impl Census {
@@ -168,7 +168,7 @@ impl Census {
         }
     }
 
-    /// A disk was lost: what its node had said is known to nobody there.
+    /// Forgets what a node has promised and accepted, because the node has lost its disk.
     pub(crate) fn forget(&mut self, node: NodeId) {
         for chain in self.chains.values_mut() {
             chain.said.remove(&node);
@@ -198,7 +198,8 @@ impl Census {
         Some(state)
     }
 
-    /// A process starts. Nothing that it said before may be missing.
+    /// Checks the Paxos record that a starting process finds on its disk. Nothing that the node promised or accepted
+    /// before may be missing.
     fn found(
         &mut self,
         node: NodeId,
@@ -221,7 +222,7 @@ impl Census {
         self.chains.get(&key)?.contained.get(op)
     }
 
-    /// The state at the end of the round that has applied such an operation.
+    /// Returns the state at the end of the round that applied the operation `op`.
     pub(crate) fn state_with(&self, key: Key, op: &OpId) -> Option<&PaxosState> {
         let chain = self.chains.get(&key)?;
         Some(&chain.proposals[chain.added_at.get(op)?].state)
@@ -245,7 +246,7 @@ impl Census {
         rounds
     }
 
-    /// States that were chosen.
+    /// Returns the number of states that were chosen.
     pub(crate) fn chosen_count(&self) -> u64 {
         self.chains.values().flat_map(|chain| chain.proposals.values()).filter(|proposal| proposal.is_chosen).count()
             as u64
@@ -299,7 +300,7 @@ impl Chain {
         }
     }
 
-    /// Gathers the operations of a chosen state and of all that it was made of.
+    /// Gathers the operations of a chosen state and of all the states that it was derived from.
     fn gather(&mut self, chosen: Ballot) -> Option<Wrong> {
         let mut broken = None;
         let mut at = chosen;

@@ -1,7 +1,7 @@
 //! A simulated client: its workload, and the driver of the attempts machine.
 //!
-//! A client does one operation at a time. What it writes is unique: its own name and a count, or a set or counter that
-//! differs from every other by what this client added last.
+//! A client does one operation at a time. Every value that a client writes is unique: the client's name and a count, or
+//! a set or counter that differs from every other by what this client added last.
 
 mod workload;
 
@@ -63,7 +63,7 @@ pub(crate) enum ClientAlarm {
     Next,
     /// A timer of this operation.
     Timer { operation: u64, timer: ClientTimer },
-    /// Confirm to this node what no request has taken along.
+    /// Send this node the confirmations that no request has carried.
     Confirm(NodeId),
     /// Go on with the write that has failed in its batch.
     Alone,
@@ -149,7 +149,8 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(id: u8, options: &Options) -> Self {
         let mut random = options.random_of("client", u64::from(id));
-        // The last client only looks after the run itself: what a session has seen may be lost with a disk.
+        // The last client only does the run's own housekeeping, so it keeps no session: what a session has seen may be
+        // lost with a disk.
         let keeps_session = random.chance(options.client.session_permille) && id <= options.clients;
         Self {
             id,
@@ -193,7 +194,7 @@ impl Client {
         self.underway.as_ref().is_some_and(|underway| underway.number == operation)
     }
 
-    /// Whether its next operation goes to where a round is under way.
+    /// Draws whether the client's next operation goes to a node where a Paxos round is under way.
     pub(crate) fn is_to_join(&mut self, options: &Options) -> bool {
         self.random.chance(options.client.join_permille)
     }
@@ -222,7 +223,7 @@ impl Client {
         self.count += 1;
         let number = self.count;
         let wall = self.now_ms(env.now);
-        // What is done to look after the run itself, which names a node or its own client, is to stay.
+        // A housekeeping write of the run, which names a node or comes from the run's own client, must not expire.
         let is_of_workload = self.id <= env.options.clients && env.via.is_empty();
         // `let_expire` may turn the intent into a change, which must not overtake an unresolved change.
         if env.options.has_expiry() && is_of_workload && self.unknown_writes.to_settle(&intent.key).is_none() {
@@ -280,7 +281,7 @@ impl Client {
     }
 
     fn record(&self, env: &mut ClientEnv<'_>, intent: &Intent, op: Option<OpId>) -> Index {
-        // No history says what a version made by consensus replaced, so its context cannot be judged.
+        // No history says what a version made by consensus replaced, so the version's context cannot be checked.
         let shows_all = !env.options.keys[usize::from(intent.key.0)].workload.is_linearizable();
         let put = match (&intent.what, op) {
             (Doing::Write { body, .. }, Some(op)) => Some((op, Put::Eventual(body))),
@@ -333,7 +334,7 @@ impl Client {
         }
     }
 
-    /// A coordinator has answered, or the way to it has failed.
+    /// Handles a coordinator's answer, or the failure of the connection to the coordinator.
     pub(crate) fn answered(&mut self, env: &mut ClientEnv<'_>, call: Call, brought: Result<Reply, Trouble>) {
         if !self.is_waiting(call.operation) {
             return;
@@ -379,7 +380,7 @@ impl Client {
         env.actions.push(ClientAction::Alarm(from, ClientAlarm::Alone));
     }
 
-    /// Sends the write that has failed in its batch once more, if that may help.
+    /// Retries, on its own, a write that has failed in its batch, if a retry may help.
     pub(crate) fn go_on_alone(&mut self, env: &mut ClientEnv<'_>) {
         let Some(mut underway) = self.underway.take() else { return };
         let Batched::Failed(before, alone, failure) = underway.batched else { unreachable!("it has failed there") };
@@ -430,7 +431,7 @@ impl Client {
         }
     }
 
-    /// Confirms what no request has taken along.
+    /// Sends `node` the confirmations that no request has carried.
     pub(crate) fn confirm(&mut self, env: &mut ClientEnv<'_>, node: NodeId) {
         let (client, confirmed) = self.lanes.unconfirmed(node);
         if !confirmed.is_empty() {
@@ -596,7 +597,7 @@ impl Client {
                 env.recorder.end(env.now, underway.index, Ending::Fail);
                 Ended::Unanswered
             }
-            // A coordinator that only could not settle it says nothing of the change.
+            // A coordinator that merely failed to resolve the change says nothing about the change's outcome.
             Doing::Settle(Unsettled { key, op, .. }) => {
                 refused.inspect(|reason| self.unknown_writes.refused(key, op, reason));
                 Ended::Failed(Outcome::Unknown)
@@ -617,14 +618,14 @@ impl Client {
                 self.noted.extend(self.unknown);
             }
         }
-        // A later operation of its lane would settle it, too.
+        // A later operation in the same request slot would resolve this one, too.
         if !self.settles {
             self.release(env, &underway);
         }
         env.actions.push(ClientAction::Done(ended));
     }
 
-    /// Begins an operation anew that its key takes for old.
+    /// Restarts an operation under a new operation id, because its key has refused the id as too old.
     fn rename(&mut self, env: &mut ClientEnv<'_>, mut underway: Underway, until_ms: u64) {
         env.notes.sometimes(Mark::OperationRenamed);
         if let Some(op) = underway.op {
@@ -648,7 +649,7 @@ impl Client {
         let Some(op) = underway.op.filter(|op| self.noted.iter().all(|it| it.op != *op)) else { return };
         match (&underway.intent.what, underway.answered_by) {
             (Doing::Read | Doing::Write { .. }, _) => {}
-            // Other sendings of it were outstanding before it was settled.
+            // Other attempts of the operation were outstanding before it was resolved.
             (Doing::Settle(_), _) => self.lanes.abandon(&op),
             (Doing::Change { .. }, _) if underway.machine.has_outstanding() => self.lanes.abandon(&op),
             (Doing::Change { .. }, None) => self.lanes.release(&op),

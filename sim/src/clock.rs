@@ -11,7 +11,7 @@ const MILLION: u64 = 1_000_000;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Monotonic {
     ahead_micros: u64,
-    /// Microseconds that it shows for a million of the run.
+    /// The microseconds that this clock advances for every million microseconds of the run.
     rate: u64,
 }
 

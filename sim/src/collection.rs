@@ -21,7 +21,7 @@ pub(crate) struct Collection {
 }
 
 impl Collection {
-    /// Reads a value; what is neither set nor counter holds nothing.
+    /// Parses a value. A value that is neither a set nor a counter gives an empty collection.
     pub(crate) fn of(text: &str) -> Self {
         let mut collection = Self::default();
         let parts = |list: &str, between: char| -> Vec<(u8, u64)> {
@@ -57,7 +57,7 @@ impl Collection {
         self.elements.insert((client, number));
     }
 
-    /// Raises a client's part, in its write of this number.
+    /// Raises a client's part of the counter. `write` is the number of the client's write that does so.
     pub(crate) fn count(&mut self, client: u8, write: u64) {
         *self.counts.entry(client).or_default() += 1;
         self.write = Some((client, write));

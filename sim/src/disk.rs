@@ -1,13 +1,13 @@
 //! A node's disk: what is synced, what is only written, and what a crash leaves.
 //!
 //! **Promise.** Changes are synced in the order in which they were made, several at a time (group commit). A crash
-//! keeps every synced change and any prefix of the others: a torn last batch is a shorter prefix, which the log's
-//! checksums make it. Of the records that follow it may keep those of some partitions, as after a parallel commit.
-//! Whoever waits for a change to be durable is told once, when it is, or when it never will be.
+//! keeps every synced change and any prefix of the others: the log's checksums turn a torn last batch into a shorter
+//! prefix. Of the records after that prefix, a crash may keep those of some partitions, as after a parallel commit.
+//! Whoever waits for a change to be durable is told once: when the change is durable, or when it never will be.
 //!
-//! *Upon a sync that finds the disk full*: nothing is taken any more until there is room. What is not synced is kept in
-//! memory and synced then. Of the changes whose sync failed the log may have some: a crash finds them there, and none
-//! of those behind them.
+//! *Upon a sync that finds the disk full*: the disk accepts no more changes until it has free space. Unsynced changes
+//! are kept in memory and synced then. The log may hold some of the changes whose sync failed: a crash finds those
+//! there, and none of the later changes.
 //!
 //! Two images are kept, one with the synced changes and one with all of them. Replies show the first, transitions start
 //! from the second.
@@ -205,7 +205,7 @@ impl Image {
         found
     }
 
-    /// Counts the record of a key into a Merkle tree of its own.
+    /// Counts the record of a key into a separate Merkle tree.
     pub(crate) fn count(&self, key: Key, trees: &mut MerkleTrees) {
         let mut found = Tree::default();
         self.records.get(&key).inspect(|record| found.add(key.stored().key(), record));
@@ -230,7 +230,7 @@ pub(crate) struct Disk<W> {
     log: u64,
     is_syncing: bool,
     next_hint: u64,
-    /// There is no room.
+    /// Whether the disk has no free space.
     pub(crate) is_full: bool,
     /// There is no room but the reserve.
     pub(crate) is_at_reserve: bool,
@@ -271,7 +271,7 @@ impl<W> Disk<W> {
         &self.queue
     }
 
-    /// How much is durable.
+    /// Returns the position up to which the log is durable.
     pub(crate) fn position(&self) -> Position {
         Position(self.log)
     }
@@ -298,7 +298,7 @@ impl<W> Disk<W> {
         }
     }
 
-    /// Whether changes are taken.
+    /// Returns whether the disk accepts changes.
     pub(crate) fn takes_writes(&self) -> bool {
         self.queue.takes(Subject::Own)
     }
@@ -320,7 +320,7 @@ impl<W> Disk<W> {
         !std::mem::replace(&mut self.is_syncing, true)
     }
 
-    /// Has a waiter told what becomes of a change. True if it is durable already.
+    /// Registers a waiter for the outcome of a change. Returns true if the change is already durable.
     pub(crate) fn wait(&mut self, seq: WriteSeq, waiter: impl FnOnce() -> W) -> Result<bool, Full> {
         self.queue.wait(seq, waiter)
     }
@@ -350,7 +350,8 @@ impl<W> Disk<W> {
         }
     }
 
-    /// A sync of the changes up to `upto` found no room. Returns whoever waits, and what to tell them.
+    /// Handles a sync of the changes up to `upto` that found the disk full. Returns the waiters, and the result to give
+    /// them.
     pub(crate) fn hold_back(&mut self, upto: WriteSeq) -> (Vec<W>, Result<(), Full>) {
         self.failed = Some(upto);
         self.is_syncing = false;
@@ -372,19 +373,19 @@ impl<W> Disk<W> {
         self.synced(self.queue.last()).0
     }
 
-    /// Notes that the process stops in good order, beside what is queued.
+    /// Records a clean shutdown of the process, bypassing the queued changes.
     pub(crate) fn mark(&mut self, node: NodeRecord) {
         self.durable.node = node;
         self.log += 1;
     }
 
-    /// The process is gone. Keeps some of what was not synced; returns how many changes were lost.
+    /// Simulates a crash of the process. Keeps some of the unsynced changes, and returns how many were lost.
     pub(crate) fn crash(&mut self, random: &mut Random) -> usize {
         let in_log = |(seq, _): &&(WriteSeq, Change)| self.failed.is_none_or(|upto| *seq <= upto);
         let logged = self.queue.writes().take_while(in_log).count();
         let prefix = random.index(logged + 1);
         self.keep(prefix);
-        // The first change that is lost takes its share with it.
+        // Once a change is lost, the later changes of the same share are lost too.
         let (mut lost, mut lost_share, shares) = (self.queue.len(), None, 1 + self.queue.last().0 % 3);
         for (_, change) in self.queue.take(logged - prefix) {
             let share = match &change {

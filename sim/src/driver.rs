@@ -1,6 +1,7 @@
 //! Runs `quorate-node` under virtual time, network and disk: what `quorate-server` is to a real node.
 //!
-//! **Promise.** It implements what the node asks of its surroundings, and tells the judge of the run what happens.
+//! **Promise.** The driver implements what the node asks of its surroundings, and reports what happens to the run's
+//! checker.
 //!
 //! | here | stands in for |
 //! |---|---|
@@ -77,7 +78,7 @@ use crate::message::{Address, Identity, Key, Message, Payload, Sender, Ticket};
 use crate::options::Options;
 use crate::random::Random;
 
-/// How often nodes tell each other that they live, in microseconds.
+/// The interval between two heartbeats of a node, in microseconds.
 pub(crate) const HEARTBEAT_MICROS: u64 = 500_000;
 
 /// Silence after which a peer counts as unreachable, in microseconds.
@@ -87,10 +88,11 @@ const SILENT_MICROS: u64 = 1_500_000;
 /// again.
 const BLOCKS: Blocks = Blocks { epochs: 16, promises: 32 };
 
-/// Changes after which the Merkle journal gets a checkpoint: few, so that it happens.
+/// The number of changes after which the Merkle journal gets a checkpoint. It is small, so that checkpoints happen in a
+/// run.
 const JOURNAL_MIN: u64 = 8;
 
-/// Heartbeats for which only memory holds what a replica has promised or learnt of a key.
+/// The number of heartbeats for which a replica keeps only in memory what it has promised or learnt about a key.
 const HELD_HEARTBEATS: u32 = 3;
 
 /// The wall clock of all nodes when a run begins, in milliseconds since 1970.
@@ -136,7 +138,7 @@ pub(crate) enum Action {
 pub(crate) enum Alarm {
     /// The time of a write that was handed on is up.
     Forwarded(Box<Call>),
-    /// A task has slept.
+    /// A task's sleep has ended.
     Task(Waker),
     /// The time for the answer to a task's question is up.
     Question,
@@ -173,7 +175,7 @@ pub(crate) struct MintRecord {
     pub(crate) hlc: Hlc,
     /// Whether the write is a command that may have been applied before.
     pub(crate) is_retry: bool,
-    /// The result of its command.
+    /// The result of the write's command.
     pub(crate) result: Option<Bytes>,
 }
 
@@ -188,7 +190,7 @@ pub(crate) struct Env<'a> {
     pub(crate) actions: &'a mut Vec<Action>,
 }
 
-/// Whether a process runs.
+/// Whether a node's process is running, paused or dead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     Running,
@@ -216,7 +218,7 @@ pub(crate) struct Node {
     pub(crate) compares: bool,
     /// Whether the node's disk was lost or damaged, so that the data that only this node held is gone.
     pub(crate) has_lost: bool,
-    /// The version of the binary that its next start tries first.
+    /// The version of the binary that the node's next start tries first.
     pub(crate) installed: ProtocolVersion,
     /// The layout in force, or the last one that was.
     layout: Arc<Layout>,
@@ -242,13 +244,13 @@ struct Process {
     peers: ByNode<Link>,
     executor: Option<Executor>,
     asked: Vec<Asked>,
-    /// Counts the questions of its tasks.
+    /// Counts the peer requests that the process's tasks have sent.
     questions: u64,
     snapshots: snapshot::Snapshots,
 }
 
 impl Node {
-    /// A node whose disk was just made, in its first run. `known` are the first runs of the others.
+    /// Creates a node with a new disk, in its first incarnation. `known` are the first incarnations of the other nodes.
     pub(crate) fn new(
         id: NodeId,
         clock: Monotonic,
@@ -291,12 +293,12 @@ impl Node {
         record
     }
 
-    /// Why it serves no strict request at present, if so.
+    /// Returns why the node currently refuses strict requests, if it does.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         self.process.executor.as_ref()?.node.identity.refusal()
     }
 
-    /// Spares a node that has lost nothing the wait for the word of its peers. Stories tell of other things.
+    /// Lets a node that has lost no data skip the identity check by its peers. Stories are about other things.
     pub(crate) fn trust(&mut self) {
         if let Some(executor) = self.process.executor.as_ref().filter(|_| !self.has_lost) {
             let accepted = IdentityCheck::new(BTreeSet::new(), Directory::Known, quorate_protocol::Options::default());
@@ -304,7 +306,7 @@ impl Node {
         }
     }
 
-    /// Whether its peers refuse its data directory, or would: it was lost.
+    /// Returns whether the node's peers refuse its data directory, or would refuse it, because its data was lost.
     pub(crate) fn is_quarantined(&self) -> bool {
         let refusal = self.refusal();
         refusal == Some(Refusal::Quarantined) || (self.has_lost && refusal.is_some())
@@ -312,7 +314,8 @@ impl Node {
 
     /// Starts the process.
     pub(crate) fn start(&mut self, env: &mut Env<'_>) {
-        // What the process before this one wrote is told to nobody: a clean stop may have taken back what it reserved.
+        // The writes of the previous process are reported to nobody: a clean stop may have released what that process
+        // reserved.
         self.disk.take_settled();
         let last = self.disk.durable().node.clone();
         let mut ledger = Metadata::start(&last.own, BLOCKS);
@@ -410,7 +413,7 @@ impl Node {
         }
     }
 
-    /// Compares with one peer, once.
+    /// Runs one anti-entropy sync with one peer.
     pub(crate) fn compare_with(&mut self, peer: NodeId) {
         self.spawn(async move |node| _ = sync::with(node, peer).await);
     }
@@ -428,7 +431,7 @@ impl Node {
         self.spawn(async move |node| drop(layout::learn(node, &newer).await));
     }
 
-    /// Somebody wants this layout next.
+    /// Proposes `next` as the next layout.
     pub(crate) fn want(&mut self, next: Layout) {
         self.spawn(async move |node| drop(layout::agree(node, Some(&next)).await));
     }
@@ -463,8 +466,8 @@ impl Node {
         if options.has_ring { layout.others(self.id) } else { all.collect() }
     }
 
-    /// Stops the process in an orderly way: everything is synced, and that is written down. If the disk is full, it is
-    /// as if it had died.
+    /// Stops the process cleanly: syncs everything, and records the clean stop. If the disk is full, the stop is like a
+    /// crash.
     pub(crate) fn stop(&mut self, env: &mut Env<'_>) {
         if self.has_room() {
             self.write_back_all(env);
@@ -525,7 +528,7 @@ impl Node {
         }
     }
 
-    /// A message has arrived.
+    /// Handles a message that has arrived at this node.
     pub(crate) fn receive(&mut self, env: &mut Env<'_>, message: Box<Message>) {
         let (Address::Node(from), Some(sender)) = (message.from, &message.sender) else {
             return self.dispatch(env, message, None);
@@ -562,7 +565,8 @@ impl Node {
         });
     }
 
-    /// Hands a message on. What a peer asks in it may meet a `refusal`, or full queues.
+    /// Passes a message to its handler. A peer request in the message may be refused, because of `refusal` or full
+    /// queues.
     fn dispatch(&mut self, env: &mut Env<'_>, message: Box<Message>, refusal: Option<Refusal>) {
         let refusal = refusal.or(self.is_overloaded.then_some(Refusal::Overloaded));
         match message.payload {
@@ -601,7 +605,7 @@ impl Node {
             },
             Payload::Response(ticket, answer) => {
                 if let Some(at) = self.process.asked.iter().position(|asked| asked.ticket == ticket) {
-                    // A scan may have ended without it.
+                    // A scan may have ended without this response.
                     let _ = self.process.asked.remove(at).answer.send(Ok(answer));
                 }
             }
@@ -628,7 +632,7 @@ impl Node {
         });
     }
 
-    /// Tells tasks that some of their questions get no answer.
+    /// Tells tasks that the peer requests which `which` selects will get no response.
     fn give_up(&mut self, why: NoAnswer, which: impl Fn(&Asked) -> bool) {
         self.process.asked.extract_if(.., |asked| which(asked)).for_each(|asked| _ = asked.answer.send(Err(why)));
     }

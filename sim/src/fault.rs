@@ -1,11 +1,11 @@
-//! What goes wrong: kinds of fault, and the schedule of those that come and go.
+//! Faults: their kinds, and the schedule of the faults that come and go.
 //!
 //! A seed draws a random *subset* of kinds (swarm testing, Groce et al. 2012): a run with everything at once mostly
 //! shows that nothing works, and hides what needs one fault to be absent.
 //!
-//! What comes and goes does so in *episodes*. The end of one ends what began in it and nothing else: where several keep
-//! a process down, it stays down until the last of them ends. So leaving a kind of fault out leaves the others as they
-//! were.
+//! Faults come and go in *episodes*. The end of an episode ends only the faults that began in it: if several episodes
+//! keep a process down, the process stays down until the last episode ends. So leaving out one kind of fault leaves the
+//! others as they were.
 
 mod schedule;
 
@@ -110,7 +110,8 @@ pub(crate) struct Episode(pub(crate) u32);
 pub(crate) enum Fault {
     /// Messages from one node to another are lost.
     Cut { from: NodeId, to: NodeId },
-    /// Nobody hears anybody of another group; a node in several groups is heard by all of them.
+    /// A network partition: no node hears a node of another group. A node in several groups is heard by all those
+    /// groups.
     Partition(Vec<BTreeSet<NodeId>>),
     /// A node and a client reach nobody but each other.
     Isolate { node: NodeId, client: u8 },
@@ -133,7 +134,7 @@ pub(crate) enum Fault {
     Start(NodeId),
     /// A process pauses.
     Pause(NodeId),
-    /// A process goes on.
+    /// A paused process resumes.
     Resume(NodeId),
     /// All messages from and to a node take `micros` longer. 0 ends the fault.
     Slow { node: NodeId, micros: u64 },
@@ -155,7 +156,7 @@ pub(crate) enum Fault {
     RollBack(NodeId),
     /// A node acts under the epoch before the current one (`true`), or under the current one.
     EpochLag(NodeId, bool),
-    /// A node refuses requests as overloaded (`true`), or takes them again.
+    /// A node refuses requests as overloaded (`true`), or accepts requests again.
     Overload(NodeId, bool),
 }
 
@@ -190,7 +191,7 @@ impl Fault {
     }
 }
 
-/// A state of a node in which an episode keeps it.
+/// A faulty state in which an episode keeps a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ActiveFault {
     Down(NodeId),

@@ -1,5 +1,5 @@
-//! What a run's history proves: every promise that the levels in it make, each by a checker that knows nothing of the
-//! store.
+//! The checks of a run's history: every promise of the levels in the history is tested by a checker that knows nothing
+//! of the store.
 
 mod chain;
 pub(crate) mod expiry;
@@ -24,12 +24,12 @@ pub struct Violation {
     pub kind: &'static str,
     /// A description of the violation, in one sentence.
     pub words: String,
-    /// The operations that prove it, as indices into the history.
+    /// The operations that prove the violation, as indices into the history.
     pub operations: Vec<usize>,
 }
 
-/// Kinds of violation that a history alone does not show: what was wrong was not an answer, nor what a replica held, or
-/// values must be read as sets and counters to see it.
+/// The kinds of violation that a history alone does not show. Either the error is in neither an answer nor a replica's
+/// final state, or values must be read as sets and counters to see it.
 const BEYOND_HISTORY: [&str; 66] = [
     "retry-left-sibling",
     "feed-skipped",
@@ -105,7 +105,7 @@ impl Violation {
         Self { kind, words: format!("{kind}: {words}"), operations: Vec::new() }
     }
 
-    /// Whether whoever only has the run's history can find it.
+    /// Returns whether the violation can be found from the run's history alone.
     pub fn is_in_history(&self) -> bool {
         !BEYOND_HISTORY.contains(&self.kind) && !crate::census::KINDS.contains(&self.kind)
     }
@@ -129,7 +129,7 @@ pub(crate) struct Judged {
     pub(crate) facts: Facts,
 }
 
-/// Judges a history. From `quiet` on all faults were healed and repairs done.
+/// Checks a history. From `quiet` on, all faults were healed and all repairs done.
 pub(crate) fn judge(options: &Options, recorder: &mut Recorder, quiet: Nanos) -> Judged {
     recorder.find_repeated();
     let expired = expiry::judge(recorder);
@@ -216,7 +216,7 @@ fn collections(options: &Options, recorder: &Recorder) -> Vec<finding::Violation
     violations
 }
 
-/// The element that a write added: the last of its own client's.
+/// Returns the set element that a write added: the last of the elements that belong to the write's client.
 fn added(history: &History, key: KeyId, operation: &Operation) -> Option<String> {
     let Action::Write { value } = operation.action else { return None };
     if operation.key != key {
@@ -227,7 +227,8 @@ fn added(history: &History, key: KeyId, operation: &Operation) -> Option<String>
     own.max().map(|(client, number)| format!("c{client}.{number}"))
 }
 
-/// Every client's part of a counter ends between what was acknowledged and that plus what is unknown.
+/// Checks that every client's part of a counter ends between the acknowledged increments and those plus the increments
+/// of unknown outcome.
 fn counters(options: &Options, recorder: &Recorder) -> Vec<Violation> {
     let history = &recorder.history;
     let mut violations = Vec::new();
@@ -239,7 +240,7 @@ fn counters(options: &Options, recorder: &Recorder) -> Vec<Violation> {
                     && operation.process == u64::from(client)
                     && matches!(operation.action, Action::Write { .. })
             });
-            // What went with a lost disk may be missing, as if its outcome were unknown.
+            // An increment that was lost with a disk may be missing, as if its outcome were unknown.
             let outcome = |index, outcome| if recorder.lost.contains(&index) { Outcome::Unknown } else { outcome };
             let outcomes: Vec<Outcome> = adds.map(|(index, operation)| outcome(index, operation.outcome)).collect();
             let count = |outcome| outcomes.iter().filter(|of| **of == outcome).count() as u64;

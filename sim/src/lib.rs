@@ -1,9 +1,9 @@
 //! Whole clusters in one thread, under virtual time, network and disk, from one seed.
 //!
 //! **Promise.** A run is a function of its [`options`]: the same seed and limits give the same trace, in any process on
-//! any machine. Nodes and clients run the very code of `quorate-protocol`, `quorate-anti-entropy` and `quorate-node`
-//! that real ones run; what drives it is simulated. What the runs prove is judged by `quorate-checker`, which knows
-//! nothing of any of this.
+//! any machine. Nodes and clients run the same code of `quorate-protocol`, `quorate-anti-entropy` and `quorate-node` as
+//! real ones; only the driver of that code is simulated. The histories of the runs are checked by `quorate-checker`,
+//! which knows nothing of the simulator.
 //!
 //! A run: *chaos, heal, liveness, durability scan and convergence, judgement* ([`run`]). Faults are a random subset per
 //! seed ([`fault`]). A failing run is made small ([`shrink`]); many are added up ([`campaign`]). Single stories are

@@ -44,7 +44,8 @@ pub(crate) const BUCKET: BucketId = BucketId(0);
 pub(crate) const FIRST_CHUNK: u8 = 3;
 pub(crate) const CHUNK_ENTRIES: u64 = 3;
 
-/// The keys from this one on stand for those of the keyspaces from 1 on, which only runs that clear buckets have.
+/// The first key number that stands for a key in keyspace 1 or later. Only runs that clear buckets have those
+/// keyspaces.
 const FIRST_COUNTED: u8 = 192;
 pub(crate) const COUNTED_KEYS: u8 = 2;
 pub(crate) const COUNTED_KEYSPACES: u32 = 31;
@@ -73,7 +74,7 @@ impl Key {
         Bytes::copy_from_slice(self.stored().key())
     }
 
-    /// Where its record lies.
+    /// Returns the storage key under which the key's record is stored.
     pub(crate) fn stored(self) -> StorageKey {
         match self {
             Self::REGISTER => StorageKey::new(self.partition(), register::BUCKET, register::KEY),
@@ -115,7 +116,7 @@ impl Key {
         layout.of(self.group(layout))
     }
 
-    /// The key of this name.
+    /// Returns the key that has the name `name`.
     pub(crate) fn named(name: &[u8]) -> Self {
         match name {
             [number] => Self(*number),
@@ -149,7 +150,7 @@ impl fmt::Display for Key {
     }
 }
 
-/// One process of a node.
+/// The identity of one process of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Identity {
     pub(crate) node: NodeId,
@@ -183,7 +184,8 @@ pub(crate) struct Ticket {
     pub(crate) is_awaited: bool,
 }
 
-/// Large ones are boxed: a heartbeat would be as large, and is copied several times.
+/// The content of a message. Large variants are boxed: otherwise a heartbeat would be as large, and a heartbeat is
+/// copied several times.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Payload {
     /// A request from a client, or from a node that forwards it.
@@ -223,7 +225,7 @@ pub(crate) enum Payload {
     Question(Ticket, TaskRequest),
     /// The response to a task's peer request.
     Response(Ticket, TaskResponse),
-    /// About keys that somebody follows.
+    /// A message about keys that a client watches.
     Watching(Watching),
     /// The connection to the sender broke.
     Broken,
@@ -237,7 +239,7 @@ pub(crate) enum Payload {
         /// trip.
         read_at: Tick,
     },
-    /// I accept your data directory.
+    /// The sender accepts the receiver's data directory.
     Vouch,
     /// A refusal: the receiver's data directory lacks data that the sender was told it holds.
     NotYou {
@@ -298,7 +300,7 @@ impl Payload {
         if let Self::Replica { deadline, .. } = self { Some(deadline) } else { None }
     }
 
-    /// The last moment at which an eventual write may begin, if it asks for one.
+    /// Returns the last moment at which an eventual write may begin, if the payload requests an eventual write.
     pub(crate) fn begin_by(&mut self) -> Option<&mut u64> {
         let Self::Call { request, .. } = self else { return None };
         if let Request::Write(write) = &mut **request { write.begin_by.as_mut() } else { None }

@@ -1,8 +1,8 @@
 //! Which messages arrive, when, and how often.
 //!
-//! Every message takes a time of its own, so messages overtake each other whenever delays differ. Calls of clients, and
-//! calls that nodes forward, arrive once or not at all, as they do over a connection; everything between replicas may
-//! also arrive twice.
+//! Every message has its own delay, so messages overtake each other whenever delays differ. Calls of clients, and calls
+//! that nodes forward, arrive once or not at all, as over a connection; messages between replicas may also arrive
+//! twice.
 //!
 //! Every link draws from a stream of its own: removing a client or a node does not affect messages between the others.
 //!
@@ -37,7 +37,7 @@ pub(crate) struct Network {
     slow: BTreeMap<NodeId, u64>,
     /// The messages that each held link keeps, in the order in which they were sent.
     held: BTreeMap<(Address, Address), Vec<Message>>,
-    /// Messages that a fault affected.
+    /// The number of messages that each kind of fault has affected.
     pub(crate) struck: BTreeMap<FaultKind, u64>,
     /// The region of each node, if the run has regions.
     regions: Vec<Region>,
@@ -76,7 +76,7 @@ impl Network {
         self.held.entry((from, to)).or_default();
     }
 
-    /// Hands out what a held link has kept. It is held no more.
+    /// Stops holding a link, and returns the messages that the link has kept.
     pub(crate) fn release(&mut self, from: Address, to: Address) -> Option<Vec<Message>> {
         self.held.remove(&(from, to))
     }
@@ -106,7 +106,7 @@ impl Network {
         }
     }
 
-    /// Ends what was cut in an episode; false if nothing was.
+    /// Restores the links that an episode has cut. Returns false if the episode has cut none.
     pub(crate) fn mend(&mut self, episode: Episode) -> bool {
         self.cut.remove(&episode).is_some()
     }
@@ -146,7 +146,7 @@ impl Network {
         let is_far = self.regions.get(from).zip(self.regions.get(to)).is_some_and(|(one, other)| one != other);
         let added = added + if is_far { self.far_micros } else { 0 };
         let random = &mut self.links[from][to];
-        // Drawn for every message alike, so that one result does not change all later ones.
+        // The same numbers are drawn for every message, so that one result does not change all later ones.
         let draws = [random.below(1000), random.below(1000), random.below(1000)];
         let mut delay = || random.between(options.delay_micros_min, options.delay_micros_max) + added;
         let delays = [delay(), delay()];

@@ -1,8 +1,8 @@
-//! What a run is made of: everything that its seed decides before the first event.
+//! The options of a run: everything that the run's seed decides before the first event.
 //!
 //! **Promise.** [`Options::draw`] is a function of the seed and the [`Limits`] alone. Limits only ever take something
-//! away, and what they leave is drawn as it would have been without them, so a failing run can be made smaller and
-//! still be named in one line.
+//! away, and the rest is drawn as it would have been without the limits. So a failing run can be made smaller and still
+//! be named in one line.
 
 mod keys;
 mod variant;
@@ -38,17 +38,17 @@ pub const OPERATIONS: u32 = 300;
 pub struct Limits {
     /// Nodes; never fewer than a key has replicas.
     pub nodes: Option<u8>,
-    /// Operations during the chaos.
+    /// The most operations during the chaos phase.
     pub operations: Option<u32>,
-    /// Keys.
+    /// The most keys in the run.
     pub keys: Option<u8>,
-    /// Clients.
+    /// The most clients in the run.
     pub clients: Option<u8>,
     /// Kinds of fault to leave out.
     pub without: BTreeSet<FaultKind>,
     /// A planted defect.
     pub defect: Option<Defect>,
-    /// The kinds of key, instead of what the seed draws.
+    /// The kinds of key to use, instead of those that the seed draws.
     pub traffic: Option<Traffic>,
 }
 
@@ -78,12 +78,12 @@ pub(crate) struct NodeOptions {
     pub(crate) siblings_max: usize,
     /// Reads of 1000 at levels that are not strict that repair everybody behind the answer.
     pub(crate) background_repair_permille: u32,
-    /// Keys that a fallback remembers its dots of.
+    /// The most keys for which a fallback remembers the dots that it has issued.
     pub(crate) fallback_keys_max: usize,
     /// Wait before a proposer sends a message again, in microseconds.
     pub(crate) resend_micros: u64,
-    /// How long after its deadline a message about a chain is still taken, in microseconds: how late a coordinator that
-    /// stood still may come.
+    /// How long after its deadline a Paxos message is still accepted, in microseconds. This bounds how late a paused
+    /// coordinator may be.
     pub(crate) late_micros: u64,
     /// The largest drift of a node's clock, in parts per million. With 0, all nodes have the same clock.
     pub(crate) drift_ppm_max: u64,
@@ -91,7 +91,7 @@ pub(crate) struct NodeOptions {
     pub(crate) compares: bool,
     /// The window for large requests is so small that ordinary ones take turns.
     pub(crate) takes_turns: bool,
-    /// Disks keep the Merkle journal. Such a disk has an index too.
+    /// Whether disks keep the Merkle journal. A disk with the journal has an index too.
     pub(crate) has_journal: bool,
     /// Disks have an index from version 19 on.
     pub(crate) has_index: bool,
@@ -101,7 +101,7 @@ pub(crate) struct NodeOptions {
     pub(crate) recounts: bool,
     /// The longest read of a record that is not in memory. With 0, all are in memory.
     pub(crate) read_micros_max: u64,
-    /// Nodes act as those of a large cluster with much data do.
+    /// Whether nodes act like the nodes of a large cluster with much data.
     pub(crate) is_large: bool,
     /// Nodes avoid stalled peers, and clients hedge.
     pub(crate) hedges: bool,
@@ -122,7 +122,7 @@ pub(crate) struct ClientOptions {
     pub(crate) stay: bool,
     /// Linearizable operations of 1000 that do not go to the first home replica first.
     pub(crate) wander_permille: u32,
-    /// Linearizable operations of 1000 that join a round under way, in buckets where they can.
+    /// How many of every 1000 linearizable operations join a round under way, in buckets that allow it.
     pub(crate) join_permille: u32,
     /// Linearizable changes of unknown outcome, of 1000, that are settled as never to be applied.
     pub(crate) settle_permille: u32,
@@ -142,28 +142,28 @@ pub(crate) enum Beginning {
 /// Everything that a seed decides before the first event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The seed.
+    /// The seed from which the run is drawn.
     pub seed: u64,
     /// The limits that were applied to the run.
     pub limits: Limits,
     /// Whether keys get other replicas during the run.
     pub(crate) has_moves: bool,
-    /// Whether they do so because an operator changes the members, and the nodes move them to where their ring says.
-    /// Otherwise the run moves single keys to anywhere.
+    /// Whether keys move because an operator changes the members, and the nodes move the keys to where the ring says.
+    /// Otherwise the run moves single keys to arbitrary nodes.
     pub(crate) has_ring: bool,
-    /// Nodes.
+    /// The number of nodes.
     pub nodes: u8,
-    /// Home replicas of each key.
+    /// The number of replicas of each key.
     pub(crate) replicas: u8,
     /// The kinds of key that the run has.
     pub(crate) traffic: Traffic,
     pub(crate) keys: Vec<KeyOptions>,
     pub(crate) clients: u8,
-    /// Operations during the chaos.
+    /// The number of operations during the chaos phase.
     pub operations: u32,
     /// Length of the chaos, in microseconds.
     pub(crate) chaos_micros: u64,
-    /// Kinds of fault.
+    /// The kinds of fault that the run injects.
     pub faults: BTreeSet<FaultKind>,
     pub(crate) network: NetworkOptions,
     pub(crate) node: NodeOptions,
@@ -175,7 +175,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Draws a run.
+    /// Draws the options of a run from `seed`, within `limits`.
     pub fn draw(seed: u64, limits: Limits) -> Self {
         let mut random = Random::of(seed, "cluster");
         let replicas = if random.chance(200) { 5 } else { 3 };
@@ -199,14 +199,15 @@ impl Options {
             || traffic.has_upgrade(seed)
             || traffic == Traffic::Recovery
             || (has_moves && Random::of(seed, "has ring").chance(RING_PERMILLE));
-        // Each key has a partition, and a ring has a power of two of them.
+        // Each key has its own partition, and the number of partitions in a ring is a power of two.
         let keys_max = if has_ring { 1 << keys_max.min(keys.len()).ilog2() } else { keys_max };
         if has_moves {
             // There are layouts of which nodes have truly not heard.
             faults.remove(&FaultKind::EpochLag);
         }
         if replicas < 3 || traffic.has_upgrade(seed) || matches!(traffic, Traffic::Recovery | Traffic::Clock) {
-            // Upgrades and recoveries lose disks by plans of their own. A run about clocks needs all three.
+            // Upgrades and recoveries lose disks by plans of their own. A run about clocks needs all three of its
+            // nodes.
             faults.retain(|kind| !matches!(kind, FaultKind::FlippedBits | FaultKind::DiskLoss | FaultKind::OldCopy));
         }
         if traffic == Traffic::Expiry || traffic.expires_collections(seed) {
@@ -214,7 +215,7 @@ impl Options {
             faults.remove(&FaultKind::ClockJump);
         }
         if traffic == Traffic::Clock || traffic.expires_collections(seed) {
-            // The first sets its clocks wrong by itself.
+            // The workload `clock` sets its clocks wrong by itself.
             faults.remove(&FaultKind::Skew);
         }
         if traffic.only_counts(seed) {
@@ -295,7 +296,7 @@ impl Options {
         restarting.iter().any(|kind| self.faults.contains(kind))
     }
 
-    /// The memory of a node for its caches.
+    /// Returns the bytes of memory that a node has for its caches.
     pub(crate) fn cache_bytes(&self) -> usize {
         if self.core.awkward.tiny_pages { self.random_of("cache", 0).pick(&[0, 32 << 10, 4 << 20]) } else { 0 }
     }
@@ -315,7 +316,7 @@ impl Options {
         self.keys.get(usize::from(key.0)).map_or(WriteMode::LinOnly, |key| key.write_mode)
     }
 
-    /// Whether the bucket of a key syncs a write below `quorum` before it is acknowledged.
+    /// Returns whether the bucket of a key syncs a write below `quorum` before acknowledging the write.
     pub(crate) fn syncs_weak(&self, key: Key) -> bool {
         self.keys.get(usize::from(key.0)).is_none_or(|key| key.syncs_weak)
     }
@@ -342,7 +343,7 @@ fn awkward(seed: u64, traffic: Traffic, random: &mut Random) -> Awkward {
 
 fn faults(seed: u64, replicas: u8, without: &BTreeSet<FaultKind>) -> BTreeSet<FaultKind> {
     let mut random = Random::of(seed, "fault kinds");
-    // One run in sixteen goes without any: what holds only under faults does not hold.
+    // One run in sixteen has no faults: a property that holds only under faults does not hold.
     let share = if random.below(16) == 0 { 0 } else { random.pick(&[150, 300, 500]) };
     let mut kinds: BTreeSet<FaultKind> = FaultKind::ALL.iter().copied().filter(|_| random.chance(share)).collect();
     // A majority of three homes survives one lost disk, one of five two.
@@ -420,7 +421,7 @@ fn client(seed: u64, traffic: Traffic, node: &NodeOptions) -> ClientOptions {
     // upon another.
     let syncs = if traffic == Traffic::Eventual { 5 } else { 8 };
     let silence_micros = random.pick(&[60_000, 700_000]);
-    // Asking further coordinators before a round can end makes them compete.
+    // Asking further coordinators before a round can end makes the coordinators compete.
     let is_patient = traffic != Traffic::Eventual && !Random::of(seed, "impatience").chance(150);
     ClientOptions {
         deadline_micros: deadline_micros.max(node.sync_micros_max * syncs),

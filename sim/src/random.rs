@@ -1,8 +1,7 @@
 //! All randomness of a run, from its seed.
 //!
-//! **Promise.** Every purpose draws from a stream of its own, named by a label. Taking one kind of fault out of a run,
-//! or a client, leaves all other streams as they were: that is what makes a failing run small without losing its
-//! failure.
+//! **Promise.** Every purpose draws from its own stream, named by a label. Taking a client or one kind of fault out of
+//! a run leaves all other streams as they were. So a failing run can be made small without losing its failure.
 //!
 //! A scripted run needs no randomness: its streams draw the [lowest](Random::lowest) number
 //! always.
@@ -32,8 +31,8 @@ impl Random {
         Self::of(xxh3_64_with_seed(&number.to_le_bytes(), seed), purpose)
     }
 
-    /// The stream that draws the lowest number always: no jitter, the first of everything, and whatever has a chance
-    /// happens. What it shuffles begins with the second and ends with the first.
+    /// Returns the stream that always draws the lowest number: no jitter, the first of every choice, and whatever has a
+    /// chance happens. A shuffled list begins with its second element and ends with its first.
     pub(crate) fn lowest() -> Self {
         Self(Source::Lowest)
     }

@@ -52,7 +52,7 @@ pub(crate) struct Recorder {
     pub(crate) lost: BTreeSet<Index>,
     /// Disks that were lost or damaged.
     pub(crate) disks_lost: u32,
-    /// Operations that were given more than one dot: a retry found no trace of its first try.
+    /// The operations that were given more than one dot, because a retry found no trace of the first attempt.
     pub(crate) repeated: BTreeSet<Index>,
     /// The tick at which each node began to act by a finalised upgrade.
     pub(crate) upgraded: BTreeMap<NodeId, Tick>,
@@ -60,19 +60,19 @@ pub(crate) struct Recorder {
     pub(crate) unsure: BTreeSet<Index>,
     /// A change that has ended as unknown, and one that the same client has begun afterwards.
     pub(crate) in_order: Vec<(Key, OpId, OpId)>,
-    /// Increments, which amount to a compare-and-set that is known only when they are answered.
+    /// The increments. Each amounts to a compare-and-set, whose values are known only when the increment is answered.
     increments: BTreeMap<Index, (Key, OpId)>,
-    /// Compare-and-sets by version.
+    /// The operations that are a compare-and-set by version.
     by_version: BTreeSet<Index>,
     /// The contexts of the answers to reads and to linearizable changes.
     pub(crate) answered: Vec<(Index, Context)>,
     /// Linearizable changes that are missing in their session afterwards, each with its dot.
     pub(crate) not_in_session: Vec<(Index, Dot)>,
-    /// The operations that say when a value expires, with when that is; nothing if it is to stay.
+    /// The operations that set a value's expiry, each with the expiry time, or `None` if the value is not to expire.
     pub(crate) expiries: Vec<(Index, Option<u64>)>,
     /// Changes that came with a fencing token.
     pub(crate) guarded: BTreeMap<Index, Guarded>,
-    /// Deleted keys that some replica has purged: answers need not have seen what was written to them.
+    /// The deleted keys that some replica has purged. Answers need not have seen the writes to those keys.
     pub(crate) purged: Purged,
 }
 
@@ -146,7 +146,7 @@ impl Recorder {
         word
     }
 
-    /// An operation is called. Until it ends, its outcome is unknown.
+    /// Records the call of an operation. Until the operation ends, its outcome is unknown.
     pub(crate) fn begin(&mut self, now: Tick, begun: Begun<'_>) -> Index {
         let index = self.history.operations.len();
         let key = self.key(begun.key);
@@ -198,7 +198,8 @@ impl Recorder {
         self.lost.extend(self.by_op.get(op));
     }
 
-    /// The weak reads of a key that are under way may miss any write. They keep the promises of their sessions.
+    /// Allows the weak reads of a key that are under way to miss any write. The reads still keep the promises of their
+    /// sessions.
     pub(crate) fn read_rolled_back(&mut self, key: Key) {
         let key = self.key(key);
         for ((_, session), word) in self.levels.clone().into_iter().filter(|((it, _), _)| !it.base().is_strict()) {
@@ -228,7 +229,7 @@ impl Recorder {
         }
     }
 
-    /// An operation ended.
+    /// Records the end of an operation.
     pub(crate) fn end(&mut self, now: Tick, index: Index, outcome: Outcome) {
         let end = (outcome != Outcome::Unknown).then(|| self.nanos(now));
         let operation = &mut self.history.operations[index];
@@ -240,7 +241,7 @@ impl Recorder {
         }
     }
 
-    /// An operation does not belong to its client's session after all: it gets a process of its own.
+    /// Takes an operation out of its client's session, by giving the operation its own process in the history.
     pub(crate) fn without_session(&mut self, index: Index) {
         self.history.operations[index].process = 100_000 + index as u64;
     }
@@ -256,7 +257,7 @@ impl Recorder {
         }
     }
 
-    /// A write got a dot: what its context covers, it replaces.
+    /// Records that a write got a dot. The write replaces the versions that its context covers.
     pub(crate) fn minted(&mut self, minted: &MintRecord) {
         let value = minted.body.value().map(|value| self.value(value));
         let index = minted.op.and_then(|op| self.by_op.get(&op).copied());
@@ -265,7 +266,7 @@ impl Recorder {
         let mut covered: Vec<ValueId> = replaced.filter_map(|given| given.value).collect();
         covered.sort_unstable();
         covered.dedup();
-        // A write that found its own first try covers nothing by it.
+        // A write that found its own first attempt does not count as replacing its own value.
         covered.retain(|covered| Some(*covered) != value);
         dots.push(Given {
             dot: minted.dot,
@@ -291,8 +292,8 @@ impl Recorder {
         self.unsure.extend(self.by_op.get(op));
     }
 
-    /// A retry has found the dots of its `earlier` attempts. If none of them was applied, a concurrent blind write has
-    /// covered them as unused. That is as if it had replaced this write at once.
+    /// Records that a retry has found the dots of its `earlier` attempts. If no attempt was applied, a concurrent blind
+    /// write has covered those dots as unused. That is as if the blind write had replaced this write at once.
     pub(crate) fn wrote_back(&mut self, key: Key, op: &OpId, earlier: &[Dot]) {
         let (Some(&index), Some(&dot)) = (self.by_op.get(op), earlier.first()) else { return };
         let (dots, operations) = (self.dots.entry(key).or_default(), &mut self.history.operations);

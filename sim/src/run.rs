@@ -30,8 +30,8 @@ const DRAIN_MICROS_MAX: u64 = 180_000_000;
 /// Age of hints that no run reaches, in milliseconds.
 const HINT_AGE_MS_SAFE: u64 = 1_000_000;
 
-/// Time within which every accepted state is decided, in microseconds: the longest wait of a replica, and what it does
-/// then.
+/// The time within which every accepted state is decided, in microseconds: a replica's longest wait, plus the recovery
+/// that follows.
 const FINISH_MICROS: u64 = 12_000_000;
 
 /// Time within which anti-entropy syncs make the replicas equal, in microseconds: a few rounds, plus the time to finish
@@ -49,7 +49,7 @@ const TRIES: u32 = 6;
 pub struct Report {
     /// The options of the run.
     pub options: Options,
-    /// How often what happened.
+    /// The counts of what happened in the run.
     pub tally: Tally,
     /// A digest of the whole trace.
     pub trace_hash: u64,
@@ -70,7 +70,7 @@ impl Report {
     }
 }
 
-/// Runs what `options` say, to its end.
+/// Simulates the run that `options` describe, to its end.
 pub fn simulate(options: &Options, keeps_trace: bool) -> Report {
     let mut world = World::new(options.clone(), keeps_trace);
     let mut violations = Vec::new();
@@ -111,7 +111,7 @@ fn play(world: &mut World, violations: &mut Vec<Violation>, facts: &mut Facts) {
     }
     if world.options.traffic.has_tellers() {
         if world.options.traffic == Traffic::Types {
-            // The last read is to find also what one replica alone has acknowledged.
+            // The last read must also find the writes that only one replica has acknowledged.
             world.until_tellers_rest();
             violations.extend(healed(world));
         }
@@ -197,7 +197,7 @@ fn chaos(world: &mut World) {
     }
     world.run_until(end);
     world.workload = None;
-    // Whatever is under way ends by its deadline.
+    // Every operation under way ends by its deadline.
     world.run_until(end.after(world.options.client.deadline_micros));
 }
 
@@ -229,8 +229,8 @@ fn liveness(world: &mut World) -> Vec<Violation> {
     violations
 }
 
-/// Reads a key and writes it in place of what was read, until both succeed. A key that is changed by consensus is, here
-/// too.
+/// Reads a key and overwrites the values read, retrying until both succeed. A key with a linearizable workload is
+/// changed by consensus here too.
 fn read_and_written(world: &mut World, key: Key) -> Option<Violation> {
     let workload = world.options.keys[usize::from(key.0)].workload;
     let level = if workload.is_linearizable() { Level::Linearizable } else { Level::Quorum };
@@ -276,12 +276,13 @@ fn served_everywhere(world: &mut World) -> Vec<Violation> {
     violations
 }
 
-/// The client that does what the run itself wants done.
+/// Returns the client that does the run's own housekeeping.
 fn scanner(world: &World) -> u8 {
     world.options.clients + 1
 }
 
-/// Lets a client do one operation, at these coordinators if any are named; true if it succeeds. Waits a little if not.
+/// Lets a client do one operation, at the coordinators `via` if any are named. Returns true if the operation succeeds,
+/// and waits a little if it fails.
 fn try_once(world: &mut World, client: u8, via: Vec<NodeId>, intent: Intent) -> bool {
     world.done.clear();
     world.begin(client, via, intent);
@@ -303,7 +304,7 @@ fn stuck(kind: &'static str, key: Key, what: &str, level: Level) -> Violation {
 
 /// Checks that all hints reach the replicas for which they are kept.
 fn drain(world: &mut World) -> Option<Violation> {
-    // Whatever may still keep a hint has kept it by its deadline.
+    // A request that may still store a hint has stored it by the request's deadline.
     world.run_until(world.now.after(world.options.client.deadline_micros + SETTLE_MICROS / 6));
     let end = world.now.after(DRAIN_MICROS_MAX);
     loop {
@@ -348,15 +349,15 @@ fn handed_off(world: &World) -> Option<Violation> {
     if refused || expires || MAY_LOSE_HINTS.iter().any(|kind| world.options.faults.contains(kind)) {
         return None;
     }
-    // What is left of a purged key beside a new one does not matter.
+    // The remains of a purged key do not matter beside a new key of the same name.
     let purged = &world.recorder.purged;
     let record = |home: &NodeId, key: &Key| {
         let held = world.nodes[home].view(*key).eventual;
         let live: Vec<Dot> = held.live().map(|(dot, _)| dot).filter(|dot| !purged.covers(*dot)).collect();
         (live, purged.left_in(held.context()))
     };
-    // What its proposer gave up on, and others found to be chosen, has reached a majority only. And a node that falls
-    // behind the ring epoch refuses what it proposes itself: nobody keeps a hint for that.
+    // A state that its proposer gave up on, and that others found to be chosen, has reached only a majority. And a node
+    // that falls behind the ring epoch refuses its own proposals: nobody keeps a hint for those.
     let may_miss_chosen =
         world.tally.marks.contains_key(&Mark::OutcomeUnknown) || world.options.faults.contains(&FaultKind::EpochLag);
     for key in keys(world).filter(|key| !(may_miss_chosen && world.options.is_linearizable(*key))) {
@@ -449,14 +450,15 @@ fn swept(world: &mut World) -> Option<Violation> {
     }
 }
 
-/// A replica that keeps its record of a deleted key although all could remove theirs, and has until `end` to do so.
+/// Finds a replica that still keeps its record of a deleted key at `end`, although all replicas could purge theirs.
 fn not_purged(world: &mut World, end: Tick) -> Option<(NodeId, Key)> {
     loop {
         let is_kept = |key: &Key, home: &NodeId| {
             let (records, homes) = (|home| world.nodes[&home].view(*key), &world.placed(*key).homes);
             let (record, left) = (records(*home), alive(world, *key));
             let (options, now_ms) = (world.options.core, WALL_BEGIN_MS + world.now.0 / 1_000);
-            // A chain with operations that somebody may repeat goes on, and so do the records of all its replicas.
+            // A Paxos register with operations that a client may repeat is kept, and so are the records of all its
+            // replicas.
             let is_over = |record: &KeyRecord| {
                 record.deleted(now_ms, options).is_some() || to_end(record, WALL_BEGIN_MS, options).is_some()
             };
@@ -528,7 +530,7 @@ fn record_finals(world: &mut World) {
     for key in keys(world) {
         for home in alive(world, key) {
             let mut held = world.nodes[&home].view(key).eventual;
-            // A chain has taken it out, which not all need to have heard.
+            // Paxos may have removed an expired value, and not all replicas need to have heard of that.
             held.expire(u64::MAX);
             world.recorder.hold(&home.to_string(), key, &held);
         }

@@ -1,5 +1,5 @@
-//! Somebody who scans all keys again and again while others write, nodes fail and keys move; and what must be true of
-//! it.
+//! A client that scans all keys again and again while others write, nodes fail and keys move; and the checks of its
+//! scans.
 //!
 //! **Promise.** A scan continues after its last key, at another node if necessary, until it reaches the end. The
 //! checker of scans knows nothing of pages: it compares the scan's results with the history of the writes.
@@ -26,7 +26,7 @@ pub(crate) const SCANNERS: usize = 2;
 /// Longest pause between two scans, in microseconds.
 const PAUSE_MICROS_MAX: u64 = 500_000;
 
-/// A scan, from its first question to its last page.
+/// A scan, from its first request to its last page.
 #[derive(Clone, Debug)]
 pub(crate) struct Scanned {
     pub(crate) level: Level,
@@ -37,7 +37,7 @@ pub(crate) struct Scanned {
     end: RangeEnd,
     /// The keys that the end leaves out.
     beyond: Vec<Key>,
-    /// The last key so far.
+    /// The last key that the scan has returned so far.
     after: Option<Bytes>,
     found: Vec<(Key, Option<Vec<Bytes>>)>,
 }
@@ -63,7 +63,7 @@ impl Scanner {
         Self { random, levels, keys: Key::of_clients(options).collect(), asked: 0, scan: None }
     }
 
-    /// Whether an alarm or an answer belongs to its last question.
+    /// Returns whether an alarm or an answer belongs to the scanner's last request.
     pub(crate) fn is_waiting(&self, asked: u64) -> bool {
         self.asked == asked
     }
@@ -128,7 +128,7 @@ impl Scanner {
         self.random.below(PAUSE_MICROS_MAX)
     }
 
-    /// Takes a page. Returns the scan if that was its last one.
+    /// Adds a page to the current scan. Returns the scan if the page was its last.
     pub(crate) fn take(&mut self, now: Tick, page: ScanReply) -> Option<Scanned> {
         let scan = self.scan.as_mut()?;
         scan.found.extend(
@@ -200,7 +200,8 @@ fn judge_one(recorder: &Recorder, by_key: &ByKey<'_>, scan: &Scanned) -> Vec<Vio
     violations
 }
 
-/// A write for which the key had a value all the time. Nothing if some delete may have taken effect after it began.
+/// Returns a write that proves that the key had a value during the whole scan. Returns `None` if some delete may have
+/// taken effect after that write began.
 fn was_there(
     recorder: &Recorder,
     operations: &[(Index, &Operation)],
@@ -216,7 +217,7 @@ fn was_there(
         let is_done = operation.outcome == Outcome::Ok && operation.end.is_some_and(|end| end < began);
         matches!(operation.action, Action::Write { .. }) && is_seen && is_done && !recorder.lost.contains(index)
     };
-    // What a change did to the number or the value that it found, the history has as a read.
+    // The history records as a read what a change did to the number or the value that the change found.
     let may_delete = |operation: &Operation| match operation.action {
         Action::Delete => true,
         Action::Read { .. } => operation.detail.is_some(),

@@ -39,10 +39,11 @@
 //! - `sadd k1 a via=n1`, `srem k1 a via=n1`: the same for a set. `reset-seen k1 via=n1` deletes what a read finds.
 //!
 //! A write is blind unless `context` (what its client read or wrote last) or `concurrent` (nothing) follows the value.
-//! There is one key, `k1`, and there are four clients. Every value is written once: that is how a checker knows whose
-//! it is.
+//! There is one key, `k1`, and there are four clients. Every value is written once, so a checker knows which write a
+//! value comes from.
 //!
-//! Each command answers with the trace lines that it caused, each with its milliseconds since the cluster was ready.
+//! Each command answers with the trace lines that the command caused. Each line shows the milliseconds since the
+//! cluster was ready.
 
 mod bugs;
 mod cluster;
@@ -79,7 +80,7 @@ use crate::world::{World, site};
 /// The key that every script is about.
 const KEY: Key = Key(1);
 
-/// Clients of every script.
+/// The number of clients in every script.
 const CLIENTS: u8 = 4;
 
 /// Time for nodes to find each other after their start, in microseconds.
@@ -210,7 +211,8 @@ impl Play {
         self.world.run_until(self.world.now.after(LOOK_MICROS));
     }
 
-    /// Goes on until a client's operation has ended, and until nobody can take what follows for concurrent with it.
+    /// Runs until a client's operation has ended, and a little longer, so that no later operation can count as
+    /// concurrent with it.
     fn finish(&mut self, client: u8) -> Result<(), Mistake> {
         self.wait_for(|world| world.clients[&client].is_idle())?;
         self.look();
@@ -360,7 +362,7 @@ impl Play {
                 self.world.recorder.hold(&home.to_string(), KEY, &record.eventual);
             }
         }
-        // What replicas hold is judged from their final states alone: no read counts as one that must see all.
+        // The replicas' contents are checked from their final states alone: no read is required to see all writes.
         self.world.recorder.resolve_increments(&self.world.census);
         let mut violations = judge(&self.world.options, &mut self.world.recorder, u64::MAX).violations;
         violations.extend(self.world.judge_counts());
@@ -415,7 +417,7 @@ mod tests {
         assert_eq!(told(&["resume n1"]), Err(Mistake::NotNow { fault: Fault::Resume(NodeId(1)) }));
     }
 
-    /// The nodes look after each other by heartbeats; a link that held these would be a link that is cut.
+    /// Nodes detect failures by heartbeats, so a held link lets heartbeats through: otherwise it would be a cut link.
     #[test]
     fn a_held_link_keeps_what_is_sent_and_delivers_it_once() {
         let held =

@@ -1,8 +1,8 @@
 //! Shrinking: makes a failing run as small as possible while it still fails.
 //!
-//! **Promise.** What comes out fails in the same way as what went in, and is named by a seed and [`Limits`] alone. Each
-//! step takes something away (operations, kinds of fault, clients, keys, nodes) and keeps it away if the run fails all
-//! the same.
+//! **Promise.** The shrunk run fails in the same way as the original, and is named by a seed and [`Limits`] alone. Each
+//! step takes something away (operations, kinds of fault, clients, keys, nodes) and leaves it out if the run still
+//! fails.
 //!
 //! The caller says when to stop: this crate has no clock.
 //!
@@ -17,7 +17,7 @@ use crate::run::{Report, simulate};
 pub fn shrink(failed: Report, mut keep_going: impl FnMut() -> bool) -> Report {
     let Some(kind) = failed.violations.first().map(|violation| violation.kind) else { return failed };
     let mut best = failed;
-    // What one step takes away, the next ones build on.
+    // Each step builds on the reductions of the steps before.
     while let Some(smaller) = candidates(&best, kind)
         .into_iter()
         .take_while(|_| keep_going())
@@ -28,7 +28,7 @@ pub fn shrink(failed: Report, mut keep_going: impl FnMut() -> bool) -> Report {
     best
 }
 
-/// Runs with other limits; the report if it breaks the same promise with less.
+/// Repeats the run with other limits. Returns the report if the smaller run breaks the same promise.
 fn fails_with(best: &Report, kind: &str, limits: Limits) -> Option<Report> {
     let options = Options::draw(best.options.seed, limits);
     if options == best.options {
@@ -47,7 +47,7 @@ fn candidates(best: &Report, kind: &str) -> Vec<Limits> {
         limits
     };
     let mut candidates = Vec::new();
-    // Most runs end early by themselves, and what came after the operations that prove the violation did not cause it.
+    // Most runs end early by themselves, and operations after those that prove the violation did not cause it.
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let proof = best
         .violations

@@ -1,6 +1,7 @@
 //! Tellers: clients that run transactions, use a log, or change collections.
 //!
-//! Each is an `async` function that waits for its [`Desk`]. It sends a request again, to any node, if no answer comes.
+//! Each transaction client is an `async` function that waits for its [`Desk`]. If no answer comes, the client sends the
+//! request again, to any node.
 
 mod accounts;
 mod backup;
@@ -77,7 +78,7 @@ pub(crate) struct Desk {
     fence: Token,
 }
 
-/// A teller.
+/// A transaction client: it runs transactions, uses a log, or changes collections.
 #[derive(Clone, Debug)]
 pub(crate) struct Teller {
     number: u8,
@@ -186,7 +187,8 @@ impl Teller {
                 break;
             }
         }
-        // The real client leaves the lane of an unknown outcome alone. Going on along it is allowed, and harder.
+        // The real client does not reuse a request slot after an unknown outcome. Reusing the slot is allowed, and is
+        // the harder test.
         op.inspect(|op| self.desk.borrow_mut().lanes.release(op));
         answer.ok_or(if attempt.is_retry() { Outcome::Unknown } else { Outcome::NotApplied })
     }
@@ -200,7 +202,7 @@ impl Teller {
         self.send(Some(op), |attempt| self.mutation(key, op, attempt).change(change)).await
     }
 
-    /// The values of a key, at `linearizable` its token, and all its versions.
+    /// Reads a key. Returns the key's values, its token (at `linearizable`), and all its versions.
     async fn get(&self, key: Key, level: Level) -> Result<(Vec<Bytes>, Token, Siblings), Outcome> {
         match self.send(None, |_| Request::read(key, level, None, self.options.client.deadline_micros)).await? {
             Reply::Read(read, held) => Ok((values(&read.siblings), read.token.unwrap_or_default(), held)),
@@ -208,7 +210,7 @@ impl Teller {
         }
     }
 
-    /// Commits a transaction. If nobody says what became of it, it may ask.
+    /// Commits a transaction. If no answer gives the outcome, the client may ask for the outcome.
     async fn commit(&self, id: OpId, parts: &[(Key, Part)]) -> Ending {
         let is_bulk = self.may_use_bulk() && parts.iter().all(|(_, part)| !part.is_get());
         self.commit_as(id, parts, is_bulk.then(Bulk::default)).await
@@ -223,7 +225,7 @@ impl Teller {
 
     async fn commit_as(&self, id: OpId, parts: &[(Key, Part)], bulk: Option<Bulk>) -> Ending {
         let keys = || parts.iter().map(|(key, _)| KeyName { bucket: BUCKET, key: key.name() });
-        // Some clients ask for it.
+        // Some clients ask to wait until the transaction is written.
         let (until_written, micros_left) = (id.seq.is_multiple_of(8), self.options.client.deadline_micros);
         let request = |attempt| {
             let parts = keys().zip(parts).map(|(key, (_, part))| KeyPart { key, part: part.clone(), ttl_ms: None });

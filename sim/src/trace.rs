@@ -1,15 +1,15 @@
 //! The trace of a run: its events, line by line, and their digest.
 //!
-//! **Promise.** The digest covers the moment of every line of a run, kept or not. Moments come from the random streams
-//! of those who act, so runs that do different things soon differ in them. A line that is not kept is never written:
-//! that would take a fifth of a run's time.
+//! **Promise.** The digest covers the time of every line of a run, whether the line is kept or not. The times come from
+//! the random streams of nodes and clients, so two runs that do different things soon have different times. A line that
+//! is not kept is never formatted: formatting would take a fifth of a run's time.
 
 use std::fmt;
 
 use quorate_protocol::Tick;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Lines kept at most: a run has some ten thousand.
+/// The most lines that a trace keeps. A run has some ten thousand lines.
 const LINES_MAX: usize = 1_000_000;
 
 /// One line of a trace that is kept.
@@ -25,7 +25,7 @@ impl fmt::Display for Line {
     }
 }
 
-/// Seconds and microseconds.
+/// Shows a tick as seconds and microseconds.
 struct Stamp(Tick);
 
 impl fmt::Display for Stamp {

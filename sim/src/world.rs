@@ -66,10 +66,10 @@ use crate::random::Random;
 use crate::recorder::Recorder;
 use crate::trace::Trace;
 
-/// Partitions of a simulated ring: enough to tell keys apart.
+/// The number of partitions in a simulated ring: enough to tell keys apart.
 const PARTITIONS: u16 = 16;
 
-/// Something that happens.
+/// An event of the simulation, which is scheduled for a tick.
 #[derive(Debug)]
 enum Event {
     Arrive(Box<Message>),
@@ -96,12 +96,12 @@ enum Event {
     CheckRegions,
     /// The operator upgrades.
     Upgrade(upgrade::Act),
-    /// The process of a node without a data directory asks the others again, if it still runs.
+    /// The process of a node without a data directory asks the other nodes again, if the process still runs.
     Bootstrap {
         node: NodeId,
         claim: u64,
     },
-    /// Somebody scans, and goes on if this was its last question.
+    /// A scanner goes on with its scan, if `asked` is still its last request.
     Scan {
         scanner: usize,
         asked: u64,
@@ -115,7 +115,7 @@ enum Event {
     ReadFollowed,
     /// The clients of a run with a change feed take a step.
     Feed,
-    /// A teller has waited for long enough, if it still waits for this.
+    /// A transaction client's wait has timed out, if the client is still in that wait.
     Teller((u8, u64)),
 }
 
@@ -125,11 +125,11 @@ pub(crate) struct World {
     pub(crate) options: Options,
     pub(crate) now: Tick,
     queue: Agenda<Event>,
-    /// Room for what a node does in one step.
+    /// A reusable buffer for the actions of a node in one step.
     actions: Vec<Action>,
     pub(crate) nodes: ByNode<Box<Node>>,
     pub(crate) clients: BTreeMap<u8, Client>,
-    /// Home replicas by key: what all nodes will hear of in the end.
+    /// The replicas of each key, as all nodes will eventually know them.
     pub(crate) homes: Vec<PreferenceList>,
     /// All layouts that were chosen.
     pub(crate) layouts: BTreeMap<RingEpoch, Arc<Layout>>,
@@ -142,13 +142,13 @@ pub(crate) struct World {
     shaky: BTreeMap<NodeId, Episode>,
     /// Clients that reach one node only.
     isolated: BTreeMap<u8, (Episode, NodeId)>,
-    /// Events for a paused node.
+    /// The events that wait for each paused node.
     held: BTreeMap<NodeId, Vec<Event>>,
     /// Copies that were made of disks.
     copies: BTreeMap<NodeId, Disk<Waiter>>,
     /// Nodes that have no data directory.
     empty: BTreeMap<NodeId, bootstrap::Empty>,
-    /// Calls of clients that are out, by node: a broken connection ends them.
+    /// The outstanding calls of clients, by node. A broken connection ends these calls.
     calls: BTreeMap<NodeId, BTreeSet<(u8, Call)>>,
     /// The bounds on the clock of the node at the other end of each connection.
     far_clocks: BTreeMap<(Address, NodeId), RemoteClock>,
@@ -167,9 +167,11 @@ pub(crate) struct World {
     /// In a run with a feed, the context of each chosen state.
     chosen_states: BTreeMap<(Key, Token), Context>,
     pub(crate) trace: Trace,
-    /// Answers that ended since the last look, by client: whether they were good.
+    /// The operations that have ended since this list was last cleared: the client, and whether the operation
+    /// succeeded.
     pub(crate) done: Vec<(u8, bool)>,
-    /// Clients go on with their workload while operations are left and this tick has not come.
+    /// The number of operations left, and the tick at which the workload ends. Clients go on until either limit is
+    /// reached.
     pub(crate) workload: Option<(u32, Tick)>,
 }
 
@@ -273,7 +275,7 @@ impl World {
         self.schedule(at, Event::Fault(kind, strike));
     }
 
-    /// Lets happen what happens up to `end`.
+    /// Runs all events up to the tick `end`.
     pub(crate) fn run_until(&mut self, end: Tick) {
         while let Some((at, event)) = self.queue.next_until(end) {
             self.now = at;
@@ -401,8 +403,8 @@ impl World {
         }
     }
 
-    /// Where an operation goes that is to join a round under way: chance seldom brings it to one whose promises are
-    /// old. Empty if it is not to.
+    /// Returns the coordinator for an operation that is to join a round under way, or an empty list if the operation is
+    /// not to join one. Chance alone seldom brings an operation to a round whose promises are old.
     fn joined(&mut self, client: u8, intent: &Intent) -> Vec<NodeId> {
         let key = usize::from(intent.key.0);
         if intent.level != Level::Linearizable || self.options.keys[key].write_mode != WriteMode::LinOnly {
@@ -418,7 +420,7 @@ impl World {
         std::iter::once(node).chain(self.homes[key].iter().filter(|home| *home != node)).collect()
     }
 
-    /// Lets a client begin an operation, at these coordinators if any are named.
+    /// Lets a client begin an operation, at the coordinators `via` if any are named.
     pub(crate) fn begin(&mut self, client: u8, via: Vec<NodeId>, intent: Intent) {
         if self.options.traffic == Traffic::Clock {
             self.read_time(client);
@@ -468,7 +470,7 @@ impl World {
                 Action::Purged(key, deleted) => {
                     self.trace.say(self.now, format_args!("{node} purges {key}, deleted {deleted}"));
                     self.tellers.books.borrow_mut().types.purged.push((self.now, deleted.clone()));
-                    // Only what was seen deleted is excused, whatever the node has noted.
+                    // Only the dots that were seen deleted are excused, whatever the node has noted.
                     self.recorder.purged.add([&Purge { open: deleted.each_actor().collect(), deleted }]);
                 }
                 Action::Dropped(key) => {
@@ -505,13 +507,13 @@ impl World {
     /// Something happened to a key's chain at a node.
     fn witness(&mut self, node: NodeId, key: Key, sight: Sight) {
         if matches!(sight, Sight::Found(_)) {
-            // A replica's answers from before its key's homes changed do not count.
+            // A replica's answers from before the key's replicas changed do not count.
             self.census.forget_before(node, key, key.placed(self.nodes[&node].layout()).since);
         }
         let layouts = &self.layouts;
         // The proposer of a ballot has counted the replicas of the ballot's ring epoch.
         let is_majority = |ballot: Ballot, votes: &BTreeSet<NodeId>| {
-            // A node that lags acts by the first layout under an epoch before it.
+            // A node that lags acts by the first layout, under an epoch that is older than that layout's.
             let layout = layouts.range(..=ballot.epoch).next_back().or_else(|| layouts.first_key_value());
             let (_, layout) = layout.expect("there is a first one");
             let homes = &key.placed(layout).homes;
@@ -582,7 +584,7 @@ impl World {
         self.send(Message { from: call.issuer, to: Address::Node(to), sender: None, payload });
     }
 
-    /// A teller or a scanner asks a node. It hears an answer or nothing.
+    /// Sends the request of a transaction client or a scanner to a node. The client gets an answer or nothing.
     fn ask(&mut self, (client, by): (u8, Caller), operation: u64, to: NodeId, request: Request) {
         self.call(to, Call { issuer: Address::Client(client), by, operation, sending: Sending(0) }, Box::new(request));
     }
@@ -592,7 +594,7 @@ impl World {
         if let Address::Node(node) = address { self.nodes[&node].clock.shows(at) } else { at }
     }
 
-    /// Sends what a node or client has made by its own clock.
+    /// Sends a message whose times are by the sender's own clock.
     fn send(&mut self, message: impl Into<Box<Message>>) {
         let mut message: Box<Message> = message.into();
         let now = self.clock_of(message.from, self.now);
@@ -677,8 +679,8 @@ impl World {
             && !self.queue.iter().any(is_under_way)
     }
 
-    /// Nodes that take no part any more: their log is damaged, their peers refuse them, they are no members, or
-    /// they have no data directory and cannot be rebuilt.
+    /// Returns the nodes that no longer take part: nodes whose log is damaged, that their peers refuse, that are no
+    /// members, or that have no data directory and cannot be rebuilt.
     pub(crate) fn away(&self) -> BTreeSet<NodeId> {
         let is_away = |node: &Node| match self.empty.contains_key(&node.id) {
             true => self.layout().version() < ProtocolVersion::V19 || self.layout().is_given_up(node.id),
@@ -701,7 +703,7 @@ pub(crate) fn site(membership: Membership) -> Site {
 fn first_layout(options: &Options, nodes: &[NodeId]) -> Layout {
     let (name, replicas) = (BucketName::default_bucket(), options.replicas);
     let bucket = match options.traffic.has_feed() {
-        // After a clear, its keys have no rules of their own.
+        // After a clear, the bucket's keys have no rules of their own.
         true => BucketProperties::new(name, replicas, WriteMode::Mixed),
         false => BucketProperties { id: BUCKET, name, replicas, ..register::bucket() },
     };

@@ -17,10 +17,10 @@ use crate::recorder::Index;
 /// Reads of 1000 of a key without eventual writes that are at a weaker level all the same.
 const WEAK_READS_PERMILLE: u32 = 150;
 
-/// Operations of 1000 that go to the key whose turn it is.
+/// How many of every 1000 operations go to the key whose turn it is.
 const IN_TURN_PERMILLE: u32 = 800;
 
-/// The lock that guards the other keys: whoever changes it has taken it.
+/// The lock that guards the other keys. A client takes the lock by changing this key.
 pub(super) const LOCK: Key = Key(0);
 
 /// One operation that a client intends to run.
@@ -172,7 +172,8 @@ impl Client {
         }
     }
 
-    /// A compare-and-set by version, by value or by absence, of what this client knows. That may be old.
+    /// Builds a compare-and-set by version, by value or by absence, from what this client knows of the key. That
+    /// knowledge may be stale.
     fn cas(&mut self, key: Key) -> Doing {
         let body = Body::Value(self.value());
         let known = self.read.get(&key).cloned().unwrap_or_default();
@@ -204,12 +205,12 @@ impl Client {
         self.read.get(&key).and_then(|known| known.context.clone()).map_or(WriteContext::Concurrent, WriteContext::Seen)
     }
 
-    /// The values that it read or wrote last of a key.
+    /// Returns the values of a key that the client last read or wrote.
     pub(crate) fn last_values(&self, key: Key) -> Vec<Bytes> {
         self.read.get(&key).map(|known| known.values.clone()).unwrap_or_default()
     }
 
-    /// The version that it read or wrote last of a key, with the values of that version.
+    /// Returns the version of a key that the client last read or wrote, with the values of that version.
     pub(crate) fn last_version(&self, key: Key) -> Option<(Token, Vec<Bytes>)> {
         let known = self.read.get(&key)?;
         Some((known.token?, known.values.clone()))
@@ -252,7 +253,8 @@ impl Client {
         Doing::Write { body: Body::Value(merged.to_value()), seen }
     }
 
-    /// A write of a key that was just read: it replaces what was read and, in a set or counter, loses nothing of it.
+    /// Builds a write to a key that was just read. The write replaces the values read and, in a set or counter, keeps
+    /// all their content.
     pub(crate) fn update(&mut self, key: Key, workload: Workload) -> Intent {
         let what = match workload {
             Workload::Set | Workload::Counter => self.add(key, workload),
@@ -271,7 +273,8 @@ impl Client {
         Intent { key, level: level.into(), what }
     }
 
-    /// Has some of the values that it puts expire, soon or a little later; now and then says so of what is there.
+    /// Makes some of the client's puts expire, soon or a little later. Now and then it sets an expiry on the existing
+    /// value instead.
     pub(super) fn let_expire(&mut self, intent: &mut Intent, options: &Options, now_ms: u64) {
         let is_written_by_paxos = options.keys[usize::from(intent.key.0)].workload == Workload::Chain;
         let at_ms = now_ms + self.random.pick(&[1, 300, 1_500, 5_000]);
@@ -296,7 +299,8 @@ impl Client {
         }
     }
 
-    /// Has a change come with the last version of the lock that this client knows: it may be a late holder.
+    /// Fences a change with the last version of the lock that this client knows. The client may have lost the lock
+    /// since.
     fn guarded(&self, key: Key, what: Doing) -> Doing {
         match what {
             Doing::Change { change, expected } if key != LOCK => {
@@ -328,7 +332,7 @@ pub(crate) enum Ended {
     Succeeded,
     /// A compare-and-set's expectation did not hold.
     Conflicted,
-    /// A read brought nothing.
+    /// A read got no answer.
     Unanswered,
     /// A write failed.
     Failed(quorate_protocol::Outcome),

@@ -1,4 +1,5 @@
-//! The invariants of stored pages. A crash may leave any prefix of the writes, so they must hold after each.
+//! The invariants of stored pages. A crash may leave any prefix of the writes, so the invariants must hold after each
+//! write.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +38,7 @@ impl Image {
         Some(Violation::new("pages-leaked", format!("{key} does not need page {unused:?}, and is not marked")))
     }
 
-    /// A stored version is settled, carries no page, and has the trees that its entries give.
+    /// Checks that a stored version is settled, carries no page, and has the trees that its entries give.
     pub(crate) fn check_trees(&self, key: Key, version: &Siblings, options: Options) -> Option<Violation> {
         let rebuilt = self.with_pages(key, options, |pager| {
             let mut rebuilt = version.inline(pager);

@@ -1,4 +1,4 @@
-//! Watches the linearizable chains on a node for the judge of the run: what is proposed, promised and accepted.
+//! Observes the Paxos registers on a node for the run's checker: what is proposed, promised and accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ impl Node {
         self.state == State::Running && self.node().shards.any_proposer(is_it)
     }
 
-    /// A process has started: tells the judge what it has accepted and promised.
+    /// Reports to the checker what a newly started process has accepted and promised.
     pub(super) fn take_stock(&mut self, env: &mut Env<'_>, promise_floor: Ballot) {
         let records: Vec<_> =
             self.disk.durable().records.iter().map(|(key, record)| (*key, record.paxos.clone())).collect();
@@ -48,9 +48,9 @@ pub(crate) struct Basis {
     /// The ballot that the proposer extends without promises, as long as it has proposed nothing: the prepared ballot
     /// of the previous proposer.
     chosen: Ballot,
-    /// Operations that came while it waited for the promises of the present round.
+    /// The operations that arrived while the proposer waited for the promises of the current round.
     joined: BTreeSet<Ticket>,
-    /// The ballot of that round.
+    /// The ballot of the current round.
     round: Ballot,
     /// The operations that had joined the round when the proposer received its last input.
     had_joined: BTreeSet<Ticket>,
@@ -97,8 +97,8 @@ impl Basis {
         }
     }
 
-    /// A state leaves the node. Its own proposer knows what was added to it; whoever only brings it to further replicas
-    /// does not.
+    /// Notes that a proposed state leaves the node. The state's own proposer knows what was added to it; a node that
+    /// only passes the state on to further replicas does not.
     pub(super) fn proposed(&mut self, proposer: Option<&Proposer>, request: &PaxosRequest) -> Option<Sight> {
         let PaxosRequest::Accept { proposal, .. } = request else { return None };
         let Some(proposer) = proposer else { return Some(Sight::Proposed(Accepted::clone(proposal), None)) };

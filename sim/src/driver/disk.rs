@@ -33,7 +33,8 @@ impl Handle {
         self.with(|node, _| node.disk.queue().last())
     }
 
-    /// Shorter than for a record: tiny trees are high, and a request reads their levels one after another.
+    /// Simulates the time to read pages. It is shorter than for a record: tiny trees are high, and a request reads
+    /// their levels one after another.
     async fn wait_for_pages(&self) {
         let micros = self.with(|_, env| env.random.between(0, env.options.node.read_micros_max / 10));
         self.sleep_until(self.now().after(micros)).await;
@@ -67,7 +68,7 @@ impl Disk for Handle {
             env.random.between(0, env.options.node.read_micros_max / if node.id == NodeId(1) { 1 } else { 10 })
         });
         self.sleep_until(self.now().after(micros)).await;
-        // As a small record, so that it stays cached until its next write.
+        // The record is reported as small, so that it stays cached until its next write.
         Ok(read.or(Err(NotCached))?.map(|(record, _)| (record, 0)))
     }
 
@@ -111,7 +112,7 @@ impl Disk for Handle {
             while let Some((key, record)) = request.range.end.order.pop(&mut records) {
                 let name = key.name();
                 let held = HeldKey::new(key.partition(), name, record.clone(), request.with_values, now_ms);
-                // Deleted keys end a page too: a run has too few keys to reach the real limit on them.
+                // Deleted keys end a page too: a run has too few keys to reach the real limit on deleted keys.
                 let goes_on =
                     page.push(held, &mut fill, request.keys_max) && page.keys.len() < request.keys_max as usize;
                 if !goes_on && !records.is_empty() {

@@ -38,14 +38,14 @@ impl Node {
         }
     }
 
-    /// Tells the waiter what becomes of a write, which may be now.
+    /// Tells the waiter the outcome of a write: at once if the outcome is known, otherwise later.
     pub(super) fn when_durable(&mut self, env: &mut Env<'_>, seq: WriteSeq, waiter: Waiter) {
         let mut waiter = Some(waiter);
         let settled = self.disk.wait(seq, || waiter.take().expect("there is one"));
         self.tell(env, waiter.into_iter().collect(), settled.map(drop));
     }
 
-    /// Something has become durable: tells those who waited for it.
+    /// Notifies the waiters whose writes a sync has made durable.
     pub(super) fn after_sync(&mut self, env: &mut Env<'_>, told: Vec<Waiter>) {
         self.process.snapshots.synced();
         for (seq, change) in self.disk.take_settled() {
@@ -94,7 +94,7 @@ impl Node {
         }
     }
 
-    /// Takes writes again if there is room for what was held back.
+    /// Accepts writes again if the disk has space for the writes that were held back.
     pub(super) fn look_for_room(&mut self, env: &mut Env<'_>) {
         if self.disk.takes_writes() || self.disk.is_full {
             return;

@@ -26,7 +26,7 @@ use super::{Action, Alarm, Asked, Waiter};
 use crate::call::{Call, Caller, Reply, Request};
 use crate::message::{Address, Key, Payload, Ticket};
 
-/// A task waits for a channel whose other end dies with it.
+/// The `expect` message for a task that waits on a channel. The channel's other end dies only together with the task.
 pub(super) const SAME_PROCESS: &str = "the process answers its own tasks";
 
 impl quorate_node::Env for Handle {

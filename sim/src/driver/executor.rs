@@ -3,7 +3,7 @@
 //! **Promise.** Tasks run in the order in which they were woken, after the event that woke them, and take no time. They
 //! die with their process.
 //!
-//! The world owns its nodes. It lends one to that node's tasks for as long as they are polled.
+//! The world owns its nodes. The world lends a node to that node's tasks for as long as the tasks are polled.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -36,14 +36,16 @@ use crate::random::Random;
 /// The node that a simulated process runs.
 pub(crate) type SimNode = quorate_node::Node<Handle>;
 
-/// Memory for requests: more than any run needs.
+/// The bytes of memory for requests: more than any run needs.
 const REQUEST_MEMORY: usize = 1 << 30;
 
-/// The environment and the disk of a node: its machine, while that is lent.
+/// The environment and the disk of a node. Both work on the simulated machine, while the world lends it to the node's
+/// tasks.
 #[derive(Clone)]
 pub(crate) struct Handle {
     pub(super) options: Rc<Options>,
-    /// Apart from the machine, because the replica reads the clock while it works on a record.
+    /// The current time. It is kept apart from the machine, because the replica reads the clock while it works on a
+    /// record.
     pub(super) now: Rc<Cell<Tick>>,
     lent: Rc<RefCell<Option<Lent>>>,
 }
@@ -62,7 +64,7 @@ impl Handle {
         self.with(|_, env| env.run)
     }
 
-    /// Works on the node.
+    /// Runs `work` on the simulated node that is lent to the tasks.
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut Node, &mut Env<'_>) -> T) -> T {
         let mut lent = self.lent.borrow_mut();
         let Lent { node, run, random, actions } = lent.as_mut().expect("a task runs only while it is polled");
@@ -192,7 +194,7 @@ impl Node {
         self.process.executor.as_mut().expect("a process runs")
     }
 
-    /// The node that its process runs. Only a task may call what needs the environment.
+    /// Returns the node that the current process runs. Only a task may call the methods that need the environment.
     pub(super) fn node(&self) -> &Rc<SimNode> {
         &self.process.executor.as_ref().expect("a process runs").node
     }
@@ -210,7 +212,7 @@ impl Node {
         self.spawn(async move |node| coordinator::deliver(node, OperationId { shard: 0, number }, input));
     }
 
-    /// Passes on to the node what the world has set on its machine.
+    /// Applies to the running node the faults and settings that the world has set on its machine.
     fn apply_faults(&self) {
         let Executor { node, overrides, .. } = self.process.executor.as_ref().expect("a process runs");
         overrides.lags.store(self.lags, Ordering::Relaxed);

@@ -46,7 +46,7 @@ impl DiskHost<'_> {
 
     fn push(&mut self, change: Change) -> Result<WriteSeq, Refusal> {
         self.disk.queue().takes(change.subject()).then_some(()).ok_or(Refusal::DiskFull)?;
-        // A handshake syncs at once, if it can.
+        // A handshake's write is synced at once, unless the disk is full.
         let is_synced_now = matches!(change, Change::Peer(..)) && !self.disk.is_full;
         let key = if let Change::Record(key, ..) | Change::Pages(key, _) = change { Some(key) } else { None };
         let before = key.map(|key| (key, self.paged_versions(key)));
@@ -150,7 +150,7 @@ impl Node {
         let _memory_keeps_the_rest = self.access(env, |storage, disk| storage.write_back(disk, 0, rest, usize::MAX));
     }
 
-    /// Writes all that only memory holds, and leaves nothing more to it.
+    /// Writes to the disk all state that is held only in memory, and stops holding state in memory only.
     pub(super) fn write_back_all(&mut self, env: &mut Env<'_>) {
         self.access(env, |storage, disk| storage.close().iter().for_each(|key| _ = storage.write_held(disk, key)));
     }

@@ -183,7 +183,7 @@ pub(super) fn say(env: &mut Env<'_>, key: Key, reply: &ReplicaReply) {
     env.actions.push(Action::Chain(key, sight));
 }
 
-/// Notes how a record changed, as far as its chain is concerned.
+/// Reports how the Paxos state of a record has changed.
 fn note_change(env: &mut Env<'_>, key: Key, before: &KeyRecord, after: &KeyRecord) {
     let (from, to) = (ChainPosition::of(&before.paxos), ChainPosition::of(&after.paxos));
     if from != to {

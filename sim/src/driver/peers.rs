@@ -67,7 +67,7 @@ impl Node {
         self.send(env, Address::Node(refused.node), Payload::NotYou { yours: refused });
     }
 
-    /// Syncs all writes at once. On a full disk they wait in the queue.
+    /// Syncs all writes at once. On a full disk the writes wait in the queue.
     fn sync_now(&mut self, env: &mut Env<'_>) -> Result<(), Refusal> {
         self.has_room().then_some(()).ok_or(Refusal::DiskFull)?;
         let (told, _) = self.disk.synced(self.disk.queue().last());
@@ -75,7 +75,7 @@ impl Node {
         Ok(())
     }
 
-    /// A peer says which run of this node it has accepted.
+    /// Handles a peer's statement of which incarnation of this node the peer has accepted.
     pub(super) fn hear_vouch(&mut self, env: &mut Env<'_>, sender: &Sender) {
         if sender.remembers == Some(self.identity().run) {
             if let Some(link) = self.process.peers.value_mut(&sender.identity.node) {
@@ -121,7 +121,8 @@ impl Node {
             }
             Payload::Heartbeat { .. } if was_up => _ = link.peer.update(|it| it.lost(env.now)),
             Payload::Broken => {
-                // A hello counts for its connection. Here the end of the last one may arrive after the next hello.
+                // A hello is valid for its own connection. In the simulation the end of the previous connection may
+                // arrive after the next hello.
                 link.greeted = None;
                 link.peer.update(|it| it.lost(env.now));
             }

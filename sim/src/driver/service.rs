@@ -17,7 +17,7 @@ use super::{Env, Node};
 use crate::call::{Call, Caller, Reply, Request};
 use crate::message::{Address, BUCKET, Key, Payload, Ticket};
 
-/// The home replica that coordinates a write for this node, and who waits for it.
+/// The replica that coordinates a write forwarded by this node, and the channel on which a task waits for the answer.
 pub(super) type Forwarded = (NodeId, oneshot::Sender<Result<Result<Reply, Failure>, NoAnswer>>);
 
 impl Node {
@@ -28,7 +28,7 @@ impl Node {
                 node.env
                     .with(|node, env| node.send(env, call.issuer, Payload::Answer { call, answer: Box::new(answer) }));
             };
-            // What is large and rare is boxed, or every call would have room for it.
+            // Large and rare cases are boxed; otherwise the future of every call would reserve space for them.
             answer(match *request {
                 Request::Read(request) => {
                     let mut held = Siblings::empty();
@@ -67,7 +67,7 @@ impl Node {
         });
     }
 
-    /// A request of another node.
+    /// Handles a replica request from another node.
     pub(super) fn replica(
         &mut self,
         env: &mut Env<'_>,
@@ -98,7 +98,8 @@ impl Node {
 }
 
 impl Handle {
-    /// An answer on its way out. It finds no memory if the node has become overloaded meanwhile.
+    /// Passes an outgoing answer on. If the node has become overloaded meanwhile, there is no memory for the answer and
+    /// `shed` is applied to it.
     pub(super) fn leaving<A>(&self, mut answer: A, shed: fn(&mut A)) -> A {
         if self.with(|node, _| node.is_overloaded) {
             shed(&mut answer);
@@ -107,7 +108,7 @@ impl Handle {
     }
 }
 
-/// A [`Draft`] gives the answers of some linearizable queries, if it has read the same version.
+/// Runs a query. For some linearizable queries a [`Draft`] gives the answer, if the draft has read the same version.
 async fn query(
     node: &quorate_node::Node<impl quorate_node::Env>,
     request: QueryRequest,

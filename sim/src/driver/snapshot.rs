@@ -1,4 +1,4 @@
-//! Snapshots of a simulated disk: a copy of its durable records. No sync ends while one is frozen.
+//! Snapshots of a simulated disk: a copy of the disk's durable records. No sync ends while a snapshot is frozen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +25,8 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
-    /// A simulated hello syncs at once, even a frozen disk. That disk has then not held its commits.
+    /// Drops the frozen snapshots after a sync. A simulated hello syncs at once, even on a frozen disk, which has then
+    /// failed to hold back its commits.
     pub(super) fn synced(&mut self) {
         self.records.retain(|id, _| !self.frozen.contains(id));
     }

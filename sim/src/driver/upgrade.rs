@@ -1,4 +1,4 @@
-//! What a simulated node does for upgrades and starts: its binary's version, its readiness, its notice that it stops.
+//! Upgrades and starts of a simulated node: its binary's version, its readiness, and its shutdown notice.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -14,7 +14,7 @@ use super::{Action, Env, Node, State};
 use crate::message::{Payload, Sender};
 
 impl Node {
-    /// The newest version that its process speaks.
+    /// Returns the newest protocol version that the node's process speaks.
     pub(crate) fn binary(&self) -> ProtocolVersion {
         self.process.binary
     }
@@ -23,8 +23,8 @@ impl Node {
         self.binary() == ProtocolVersion::NEWEST
     }
 
-    /// Whether a connection with the sender could carry a message. Blames a sender that knows this process, and still
-    /// sends what this binary does not know.
+    /// Returns whether a connection with the sender could carry a message. Reports a violation if the sender knows this
+    /// process and still sends a message that this binary does not know.
     pub(super) fn understands(&self, env: &mut Env<'_>, sender: &Sender, payload: &Payload) -> bool {
         if sender.binary < self.layout.version() || self.binary() < sender.layout.version() {
             return false;
@@ -55,12 +55,13 @@ impl Node {
         self.process.is_stopping
     }
 
-    /// Whether its readiness probe says yes.
+    /// Returns whether the node's readiness probe succeeds.
     pub(crate) fn is_ready(&self) -> bool {
         self.refusal().is_none() && !self.process.is_stopping && self.node().check_ready().is_ok()
     }
 
-    /// Whether the running process of a member and this process accept each other, as far as this one knows.
+    /// Returns whether this process and the running process of the member `peer` accept each other, as far as this
+    /// process knows.
     pub(crate) fn has_met(&self, peer: &Node) -> bool {
         let is_member = peer.id != self.id && self.layout.others(self.id).contains(&peer.id);
         is_member && peer.state == State::Running && self.process.peers[&peer.id].greeted == Some(peer.identity().run)
@@ -79,7 +80,8 @@ impl Node {
         });
     }
 
-    /// The layout after that change, or none if it was not made or this process does not know of it.
+    /// Returns the layout after the admission request `request`, or none if the change was not made or this process
+    /// does not know the request.
     pub(crate) fn admission(&self, request: u64) -> Poll<Option<Arc<Layout>>> {
         self.process.admissions.get(&request).cloned().unwrap_or(Poll::Ready(None))
     }

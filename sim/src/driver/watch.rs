@@ -1,4 +1,4 @@
-//! Telling a client that follows all keys which of them have changed.
+//! Watches under simulation: tells a client that follows all keys which keys have changed.
 
 use bytes::Bytes;
 use quorate_node::service;
@@ -14,7 +14,7 @@ use crate::message::{Address, BUCKET, Payload};
 pub(crate) enum Watching {
     /// The client asks which keys have changed since this position.
     Ask(u64, Option<Position>),
-    /// The answer to this question.
+    /// The answer to the request with this number.
     News(u64, News<Bytes>),
 }
 

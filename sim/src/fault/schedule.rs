@@ -14,7 +14,7 @@ pub(crate) type Scheduled = (u64, FaultKind, Strike);
 /// Longest that a fault stays, in microseconds.
 const STAY_MICROS_MAX: u64 = 9_000_000;
 
-/// Most episodes of a kind.
+/// The most episodes of one kind of fault in a run.
 const EPISODES_MAX: u32 = 1_000;
 
 /// Farthest that a wall clock is off, in milliseconds.
@@ -29,7 +29,8 @@ pub(crate) fn off_ms(random: &mut Random) -> i64 {
     i64::try_from(random.below(span)).expect("a small number") - OFF_MS_MAX
 }
 
-/// Draws when which faults come and go during the chaos. Every kind draws from a stream of its own.
+/// Draws the times at which faults begin and end during the chaos phase. Every kind of fault draws from its own random
+/// stream.
 pub(crate) fn schedule(seed: u64, nodes: &[NodeId], kinds: &BTreeSet<FaultKind>, chaos_micros: u64) -> Vec<Scheduled> {
     let mut faults = Vec::new();
     let first = (0..).step_by(EPISODES_MAX as usize);
@@ -53,8 +54,9 @@ fn times(kind: FaultKind, random: &mut Random) -> u32 {
     let times = match kind {
         // These faults are active all the time.
         FaultKind::Loss | FaultKind::Delay | FaultKind::Duplicate | FaultKind::Skew => 0,
-        // What is lost for good is lost once, so that a majority of a key's homes never is. Whether a run of three
-        // replicas has both of these is decided where its kinds are drawn.
+        // A fault that loses data for good happens only once, so that a key never loses a majority of its replicas.
+        // Whether a run with three replicas has two of these faults is decided where the run's kinds of fault are
+        // drawn.
         FaultKind::FlippedBits | FaultKind::DiskLoss | FaultKind::OldCopy => 1,
         FaultKind::Crash => random.between(2, 10),
         FaultKind::Reset => random.between(5, 40),
@@ -153,7 +155,8 @@ fn restarted_alone(node: NodeId, random: &mut Random, begin: u64) -> Vec<(u64, F
     faults
 }
 
-/// A snapshot is taken, perhaps of a stopped node. Later the node starts on it alone.
+/// Schedules a rollback: a snapshot of the disk is taken, perhaps of a stopped node. Later the node starts from that
+/// snapshot, cut off from its peers.
 fn rolled_back(node: NodeId, random: &mut Random, begin: u64, end: u64) -> Vec<(u64, Fault)> {
     let stop = random.chance(500).then_some(Fault::Stop(node));
     let snapshot = stop.into_iter().chain([Fault::CopyDisk(node), Fault::Start(node)]).map(|fault| (begin, fault));

@@ -1,4 +1,5 @@
-//! What linearizable operations promise, on keys of their own and on keys that take eventual writes too.
+//! Checks the promises of linearizable operations, on keys that have no other operations and on keys that take eventual
+//! writes too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use quorate_protocol::Dot;
 use super::{Judged, Violation};
 use crate::recorder::{Index, Recorder};
 
-/// Configurations that the search for an order of one key visits before it gives up.
+/// The number of configurations that the search for an order of one key's operations visits before it gives up.
 const LIMITS: Limits = Limits { states: 60_000, evidence_states: 20_000 };
 
 /// Looks for an order of the linearizable operations of every key that has any.
@@ -38,8 +39,9 @@ pub(super) fn judge(recorder: &Recorder) -> Judged {
     judged
 }
 
-/// The history with every try of an eventual write as a write of its own: one that was retried under a new name enters
-/// the order once for each, and its acknowledgement may speak of any of them. Says for each operation which one it was.
+/// Returns the history with every attempt of an eventual write as a separate write. A write that was retried under a
+/// new name enters the order once for each name, and its acknowledgement may refer to any of those attempts. Also
+/// returns the original index of each operation.
 fn apart(recorder: &Recorder) -> (History, Vec<Index>) {
     let mut history = recorder.history.clone();
     let mut origins: Vec<Index> = (0..history.operations.len()).collect();
@@ -72,8 +74,9 @@ struct Acked {
     dots: Vec<Dot>,
 }
 
-/// Whatever a linearizable operation answers has seen every eventual write that a strict level acknowledged before the
-/// operation began. A strict read has seen every such linearizable write. The context of the answer says so directly.
+/// Checks that the answer of a linearizable operation has seen every eventual write that a strict level acknowledged
+/// before the operation began, and that a strict read has seen every linearizable write acknowledged before it began.
+/// The context of the answer shows this directly.
 pub(super) fn unseen(recorder: &Recorder, facts: &Facts) -> Vec<Violation> {
     let history = &recorder.history;
     let acked = acked(recorder);
@@ -101,7 +104,8 @@ pub(super) fn unseen(recorder: &Recorder, facts: &Facts) -> Vec<Violation> {
     violations
 }
 
-/// A session has seen each change that its client was told to be applied. A stale read would show it too, but seldom.
+/// Checks that a session has seen each change that was reported to its client as applied. A stale read would reveal the
+/// same bug, but seldom.
 pub(super) fn not_in_session(recorder: &Recorder) -> impl Iterator<Item = Violation> {
     recorder.not_in_session.iter().filter(|(_, dot)| !recorder.purged.covers(*dot)).map(|(index, dot)| {
         let words = format!("#{index} was applied as {dot}, and the reads of its session need not show it");

@@ -1,8 +1,8 @@
 //! Values that expire.
 //!
-//! What has expired is gone as if somebody had deleted it: no checker needs to know more. When that happened is not
-//! quite certain, because clocks differ, and nobody was told. So it stands in the history as an eventual delete of just
-//! that value, of unknown outcome. That a value is not shown after its time is a rule of its own.
+//! An expired value is gone as if somebody had deleted it: no checker needs to know more. The time of the expiry is not
+//! quite certain, because clocks differ, and nobody was told. So the history records an expiry as an eventual delete of
+//! just that value, of unknown outcome. A separate rule checks that no value is shown after its expiry time.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ pub(crate) const EXPIRY_OFF_MS: i64 = 300;
 /// How far two nodes, one of which may follow the stamps of a third, can disagree about the time.
 const DISAGREE_NANOS: Nanos = 4 * EXPIRY_OFF_MS.unsigned_abs() * 1_000_000;
 
-/// How late a value can expire. A node that knows only one other clock goes by the earlier of the two, and a delayed
-/// message shows it an old time.
+/// The longest delay with which a value can expire. A node that knows only one other clock goes by the earlier of the
+/// two, and a delayed message shows the node an old time.
 pub(crate) const LATE_NANOS: Nanos = 10_000_000_000;
 
 /// The process number of the first delete that stands for an expiry. Each such delete has its own process, because none
@@ -64,7 +64,7 @@ pub(super) fn judge(recorder: &mut Recorder) -> Vec<Violation> {
     shown
 }
 
-/// Reads that were called when a value they show had expired by every clock.
+/// Finds the reads that show a value which had expired, by every clock, when the read was called.
 fn shown_late(recorder: &Recorder, values: &BTreeMap<ValueId, Nanos>, keys: &BTreeMap<KeyId, Nanos>) -> Vec<Violation> {
     let history = &recorder.history;
     let mut violations = Vec::new();

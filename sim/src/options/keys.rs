@@ -1,4 +1,4 @@
-//! What the keys of a run are for: who writes them how, at which levels.
+//! The workloads of a run's keys: who writes each key, how, and at which levels.
 
 use std::fmt;
 
@@ -16,11 +16,13 @@ pub enum Traffic {
     Eventual,
     /// Registers with linearizable operations only.
     Linearizable,
-    /// Keys with operations of both kinds; few operations each, so that a search can judge them.
+    /// Keys with both eventual and linearizable operations. Each key has few operations, so that a search can check
+    /// them.
     Mixed,
-    /// Counters, which show what was applied twice.
+    /// Counters, which reveal an operation that was applied twice.
     Once,
-    /// Keys of every kind, and nobody keeps a hint: what a replica has missed it gets by comparing, or not at all.
+    /// Keys of every kind, and no node keeps a hint: a replica gets the writes that it has missed by anti-entropy sync,
+    /// or not at all.
     Repair,
     /// Keys of every kind, whose replicas change while clients use them.
     Membership,
@@ -28,10 +30,10 @@ pub enum Traffic {
     Scan,
     /// Keys of every kind, most of whose values expire, on nodes whose clocks differ a little.
     Expiry,
-    /// Keys with linearizable operations, which come with versions of the first key as fencing tokens; their homes
-    /// change. In some runs transactions come with those tokens.
+    /// Keys with linearizable operations, which carry versions of the first key as fencing tokens; the keys' replicas
+    /// change. In some runs transactions carry those tokens.
     Lock,
-    /// Keys of every kind whose homes change, and somebody follows all of them.
+    /// Keys of every kind whose replicas change, while a client watches all keys.
     Watch,
     /// Keys that are read and changed together, and by themselves.
     Transactions,
@@ -84,7 +86,7 @@ impl Traffic {
         Self::Staleness,
     ];
 
-    /// Draws the traffic of a run: those from `Repair` on have to be asked for.
+    /// Draws the traffic of a run. The kinds from `Repair` on are never drawn, and have to be asked for.
     pub(super) fn draw(seed: u64) -> Self {
         Random::of(seed, "traffic").pick(&[Self::Eventual, Self::Eventual, Self::Linearizable, Self::Mixed, Self::Once])
     }
@@ -102,7 +104,7 @@ impl Traffic {
         }
     }
 
-    /// Whether keys move in the run of a seed. They do in some runs of every kind.
+    /// Returns whether keys move in the run of a seed. Keys move in some runs of every kind but `Clock`.
     pub(crate) fn has_moves(self, seed: u64) -> bool {
         if self == Self::Clock {
             return false;
@@ -140,7 +142,7 @@ impl Traffic {
         matches!(self, Self::Transactions | Self::Log | Self::Types)
     }
 
-    /// Whether the bucket has a change feed. Such a run has clients of its own.
+    /// Returns whether the bucket has a change feed. A run with a feed has its own kind of clients.
     pub(crate) fn has_feed(self) -> bool {
         matches!(self, Self::Feed | Self::Staleness)
     }
@@ -216,7 +218,7 @@ impl Traffic {
         }
     }
 
-    /// Operations of a run with so many keys, unless limits say less.
+    /// Returns the number of operations in a run with `keys` keys, unless the limits allow fewer.
     pub(super) fn operations(self, seed: u64, keys: usize) -> u32 {
         match self {
             Self::Eventual | Self::Linearizable | Self::Once | Self::Regions => super::OPERATIONS,
@@ -234,7 +236,8 @@ impl fmt::Display for Traffic {
     }
 }
 
-/// Operations on a key that takes both kinds: the search that judges it takes longer with each.
+/// The number of operations on a key that takes both eventual and linearizable ones. Each operation makes the checker's
+/// search longer.
 pub(crate) const MIXED_OPERATIONS: u32 = 12;
 
 /// Keys move in this many of 1,000 runs whose workload is not about rebalancing.
@@ -250,7 +253,7 @@ pub(crate) enum Workload {
     Register,
     /// Reads, and puts and deletes with the context of a read just before.
     Resolved,
-    /// Reads, and puts that keep every other version beside them.
+    /// Reads, and puts that keep every other version as a sibling.
     Siblings,
     /// A set of elements: read, merge the siblings, add one, write with the context.
     Set,
@@ -310,7 +313,8 @@ pub(super) fn draw(seed: u64, traffic: Traffic, replicas: u8) -> Vec<KeyOptions>
     (0..count)
         .map(|_| {
             let key = key(&mut random, kind, replicas, traffic.has_moves(seed));
-            // What was acknowledged at overlapping levels is to be counted, so it must not be lost.
+            // A counter's increments that were acknowledged at overlapping levels must all be counted, so they must not
+            // be lost.
             let may_lose = traffic == Traffic::Eventual && key.workload != Workload::Counter;
             KeyOptions { syncs_weak: !may_lose || !syncs.chance(UNSYNCED_PERMILLE), ..key }
         })
@@ -344,7 +348,7 @@ fn key(random: &mut Random, traffic: Traffic, replicas: u8, has_moves: bool) -> 
         | Traffic::Clock => random.pick(&[Workload::Register, Workload::Resolved, Workload::Mixed, Workload::Chain]),
     };
     let levels = match workload {
-        // What fewer than a majority have acknowledged may be missed for a while after a move.
+        // A write that fewer than a majority have acknowledged may be missed for a while after a move.
         Workload::Counter if has_moves => LevelMix { reads: vec![Level::Quorum], writes: vec![Level::Quorum] },
         _ if has_moves => beside(random),
         Workload::Counter => overlapping(random, replicas),
@@ -356,7 +360,7 @@ fn key(random: &mut Random, traffic: Traffic, replicas: u8, has_moves: bool) -> 
     KeyOptions { workload, levels, write_mode, syncs_weak: true }
 }
 
-/// Levels beside `linearizable`.
+/// Draws the eventual levels that a key uses beside `linearizable`.
 fn beside(random: &mut Random) -> LevelMix {
     let of = |reads: &[Level], writes: &[Level]| LevelMix { reads: reads.to_vec(), writes: writes.to_vec() };
     match random.below(3) {

@@ -1,8 +1,8 @@
 //! Records linearizable operations and their results in the history.
 //!
 //! A compare-and-set by version is recorded with the values that were read with the version. An increment is recorded
-//! as the compare-and-set it amounts to: from the answer, or, if nobody was answered, from the chain at the end. One
-//! that no chosen state ever contained then stands as a read that brought nothing.
+//! as the compare-and-set that it amounts to: from the answer, or, if there was no answer, from the Paxos state at the
+//! end. An increment that no chosen state ever contained is recorded as a read without a result.
 
 use bytes::Bytes;
 use quorate_checker::history::{Action, Outcome, Seen};
@@ -43,7 +43,7 @@ impl Recorder {
         }
     }
 
-    /// A read ended well.
+    /// Records the result of a successful read.
     pub(crate) fn read(&mut self, now: Tick, index: Index, values: &[Bytes], token: Option<Token>, context: Context) {
         self.end(now, index, Outcome::Ok);
         let seen = self.seen(values);
@@ -56,7 +56,7 @@ impl Recorder {
         self.answered.push((index, context));
     }
 
-    /// A change was decided.
+    /// Records the outcome of a change that Paxos has decided.
     pub(crate) fn changed(&mut self, now: Tick, index: Index, changed: &Changed, token: Token) {
         match changed {
             Changed::Applied { result } => {
@@ -74,8 +74,8 @@ impl Recorder {
                 self.end(now, index, Outcome::Fail);
                 self.tell_token(index, token);
                 self.observed(index, current.as_deref());
-                // The version may be another and the values the same: the key was deleted twice, or a tombstone came to
-                // it.
+                // The version may differ while the values are the same: the key was deleted twice, or gained a
+                // tombstone.
                 let says_nothing = self.by_version.contains(&index) && !self.tells_apart(index);
                 if let Some(detail) = &mut self.history.operations[index].detail {
                     detail.refused = says_nothing;
@@ -93,7 +93,7 @@ impl Recorder {
         self.history.operations[index].detail.get_or_insert_default().token = Some(token);
     }
 
-    /// A failed compare-and-set met these values.
+    /// Records the values that a failed compare-and-set found.
     fn observed(&mut self, index: Index, current: Option<&[Bytes]>) {
         let Some(current) = current else { return };
         let found = Seen::of(current.iter().map(|value| self.value(value)).collect());
@@ -110,7 +110,7 @@ impl Recorder {
         observed.is_some()
     }
 
-    /// An increment came to this.
+    /// Rewrites an increment as the compare-and-set that gives `result`.
     fn amounts_to(&mut self, index: Index, result: Option<&Bytes>) {
         let Some(result) = result.filter(|_| self.increments.remove(&index).is_some()) else { return };
         let text = std::str::from_utf8(result).expect("numbers are text");
@@ -129,7 +129,8 @@ impl Recorder {
         }
     }
 
-    /// A state was chosen: from now on its version has a name. One that only renews an expiry must not be newer.
+    /// Records that a state was chosen: from now on the state's version has a name. A version that only renews an
+    /// expiry must not be newer.
     pub(crate) fn chosen(&mut self, key: Key, state: &PaxosState) -> Option<Violation> {
         let mut violation = None;
         for (dot, version) in state.siblings.live().filter(|(dot, _)| matches!(dot.actor, Actor::Chain(_))) {
@@ -156,7 +157,7 @@ impl Recorder {
         violation
     }
 
-    /// A change of unknown outcome that was applied after a later one of its client.
+    /// Finds a change of unknown outcome that was applied after a later change of the same client.
     pub(crate) fn out_of_order(&self, census: &Census) -> Option<Violation> {
         let (key, unknown, later) = self.in_order.iter().find(|(key, unknown, later)| {
             census.contained(*key, unknown).zip(census.contained(*key, later)).is_some_and(|(a, b)| a.token > b.token)

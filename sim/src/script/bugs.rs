@@ -1,5 +1,5 @@
-//! Planted bugs that random runs find too seldom, each with the script that tells how it happens: several operations
-//! must meet within a few messages, in one order of many.
+//! Planted bugs that random runs find too seldom, each with the script that reproduces the bug. For these bugs several
+//! operations must meet within a few messages, in one order of many.
 
 use quorate_protocol::Defect;
 
@@ -8,7 +8,7 @@ use super::Transcript;
 /// A planted bug, and the script that shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BugScript {
-    /// The bug.
+    /// The planted bug that the script shows.
     pub bug: Defect,
     /// The script's path below `sim/tests/scripts/`.
     pub name: &'static str,
@@ -84,7 +84,7 @@ impl BugScript {
     /// Performs the script.
     ///
     /// # Panics
-    /// It cannot be performed: a test of this crate performs every script.
+    /// The script cannot be performed. A test of this crate performs every script.
     pub fn play(&self) -> Transcript {
         Transcript::perform(self.script).expect("a script that is written down has been performed")
     }

@@ -52,7 +52,7 @@ pub(super) fn options(cast: &Cast) -> Options {
             has_journal: false,
             has_traces: false,
             read_micros_max: 0,
-            // The lowest draw is a tenth of it.
+            // The lowest draw is a tenth of this maximum.
             sync_micros_max: 20_000,
             hedge_after_micros: 50_000,
             hint_after_micros: 1_000_000,
@@ -61,7 +61,7 @@ pub(super) fn options(cast: &Cast) -> Options {
             hint_age_ms_max: 3_600_000,
             siblings_max: 8,
             background_repair_permille: 0,
-            // By default a fallback forgets a key as soon as it has handed it over.
+            // By default a fallback forgets a key as soon as the key has been handed off.
             fallback_keys_max: cast.fallback_keys.unwrap_or(0),
             resend_micros: 400_000,
             late_micros: 60_000_000,

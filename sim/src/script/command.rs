@@ -17,7 +17,7 @@ use crate::teller::Scripted;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Command {
     Cluster(Cast),
-    /// `waits`: go on until it has ended.
+    /// Starts a client's operation. With `waits`, the script runs until the operation has ended.
     Do {
         deed: Deed,
         waits: bool,
@@ -33,7 +33,7 @@ pub(super) enum Command {
         micros: u64,
     },
     Settle,
-    /// `with`: the only one that it compares with, once.
+    /// Runs anti-entropy sync. With `with`, the node syncs with only that peer, once.
     Compare {
         node: NodeId,
         with: Option<NodeId>,
@@ -97,7 +97,7 @@ pub(super) struct Deed {
     /// The coordinators that the client tries, in order.
     pub(super) via: Vec<NodeId>,
     pub(super) what: What,
-    /// How long the value that it puts lives, in microseconds.
+    /// The time to live of the value that the operation puts, in microseconds.
     pub(super) ttl: Option<u64>,
 }
 
@@ -108,7 +108,7 @@ pub(super) enum What {
     Delete(Sight),
     Cas(Expected, String),
     Increment,
-    /// See to it that the client's last change of unknown outcome is never applied.
+    /// Makes sure that the client's last change of unknown outcome is never applied.
     Settle,
 }
 
@@ -116,7 +116,7 @@ pub(super) enum What {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Expected {
     Absent,
-    /// The version that its client read or wrote last.
+    /// The version that the operation's client last read or wrote.
     Version,
     Value(String),
 }
@@ -216,7 +216,7 @@ impl<'a> Words<'a> {
         client(self.next("client")?)
     }
 
-    /// There is one key: all that is told here happens to one key at a time.
+    /// Parses the key, which must be `k1`: every script is about one key.
     fn key(&mut self) -> Result<(), Mistake> {
         match self.next("key")? {
             "k1" => Ok(()),
@@ -328,12 +328,12 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// `500ms` or `2s`.
+    /// Parses a duration, such as `500ms` or `2s`.
     fn span(&mut self) -> Result<u64, Mistake> {
         span(self.next("time")?)
     }
 
-    /// `n1 -> n2`.
+    /// Parses a link, such as `n1 -> n2`.
     fn link(&mut self) -> Result<(Address, Address), Mistake> {
         let from = address(self.next("sender")?)?;
         match self.next("arrow")? {
@@ -374,7 +374,7 @@ impl<'a> Words<'a> {
         })
     }
 
-    /// `n1 | n2 n3`.
+    /// Parses the groups of a network partition, such as `n1 | n2 n3`.
     fn groups(&mut self) -> Result<Vec<BTreeSet<NodeId>>, Mistake> {
         let words: Vec<&str> = self.plain.drain(..).collect();
         words.split(|word| *word == "|").map(|group| group.iter().map(|node| read("node", node)).collect()).collect()
@@ -389,7 +389,7 @@ fn read<T: FromStr>(what: &'static str, word: &str) -> Result<T, Mistake> {
     word.parse().ok().ok_or_else(|| malformed(what, word))
 }
 
-/// Microseconds.
+/// Parses a duration into microseconds.
 fn span(word: &str) -> Result<u64, Mistake> {
     let (digits, unit) = match (word.strip_suffix("ms"), word.strip_suffix('s')) {
         (Some(digits), _) => (digits, 1_000),

@@ -1,11 +1,11 @@
-//! What is wrong with a line of a script.
+//! The errors in a line of a script.
 
 use quorate_ring::NodeId;
 
 use super::WAIT_MICROS_MAX;
 use crate::fault::Fault;
 
-/// A command that cannot be done. Unless it is [`Mistake::Endless`], nothing has happened.
+/// Why a command cannot be performed. Except with [`Mistake::Endless`], the command has had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Mistake {
     #[error("the {what} is missing")]

@@ -1,4 +1,4 @@
-//! What replicas hold, in words.
+//! Describes in words what the replicas hold.
 
 use quorate_protocol::Siblings;
 use quorate_protocol::paxos::PaxosRecord;

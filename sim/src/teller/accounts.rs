@@ -1,4 +1,4 @@
-//! What tellers do with the keys of a run of transactions, and what that must look like in the end.
+//! The workload of a run of transactions, and the checks of its results.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,9 +46,9 @@ pub(crate) struct Accounts {
     eventual: Vec<(Key, Bytes, Option<Tick>)>,
     /// The values that eventual reads have shown.
     shown: Vec<(Key, Bytes)>,
-    /// Reads at `quorum`: when each began, and what it has seen.
+    /// The reads at `quorum`: the key, when each read began, and the context that it saw.
     quorum_reads: Vec<(Key, Tick, Context)>,
-    /// Linearizable reads whose context lacked the version that they showed.
+    /// The linearizable reads whose context did not cover the version that the read showed.
     uncovered: Vec<(Key, Token)>,
     /// The time at which each key's Paxos register first ended. From then on, a read that finds no version proves
     /// little.
@@ -103,7 +103,8 @@ impl Teller {
         self.options.keys[usize::from(key.0)].workload
     }
 
-    /// A key that takes eventual writes is replaced only by who has read it: so it can be told whether one was lost.
+    /// Draws a blind update of a key, if any. A key that takes eventual writes is replaced only after a read, so that
+    /// the checker can tell whether an eventual write was lost.
     fn blind_update(&self, key: Key) -> Option<Update> {
         match (self.workload(key), self.draw(|random| random.below(10))) {
             (Workload::Mixed, _) | (_, 0) => None,
@@ -258,8 +259,8 @@ fn access(key: Key, token: Token, value: Option<String>) -> Access {
 }
 
 impl Accounts {
-    /// A state of a key is chosen. One without a version shows that its chain has ended, if it had one: the end itself
-    /// may never be chosen, but be extended at once.
+    /// Notes that a state of a key is chosen. A state without a version shows that the key's Paxos register, if it had
+    /// one, has ended: the end itself may never be chosen, but be extended at once.
     pub(crate) fn chosen(&mut self, key: Key, state: &PaxosState, now: Tick) {
         if state.seq > 0 {
             self.written.insert(key);
@@ -273,7 +274,7 @@ impl Accounts {
         self.entries.iter().map(|entry| entry.ended)
     }
 
-    /// `is_whole`: every key has a majority of its homes.
+    /// Checks the transactions of the run. `is_whole` says that every key still has a majority of its replicas.
     pub(crate) fn judge(&self, census: &Census, is_whole: bool) -> Vec<Violation> {
         let mut history: Vec<Transaction> = self.entries.iter().map(|entry| self.recorded(entry, census)).collect();
         let mut violations: Vec<Violation> =
@@ -298,7 +299,8 @@ impl Accounts {
         violations
     }
 
-    /// A read at `quorum` has seen all that was acknowledged before it, unless the key may have been purged.
+    /// Checks that a read at `quorum` has seen every write acknowledged before the read, unless the key may have been
+    /// purged.
     fn missed_by(&self, (key, call, seen): &(Key, Tick, Context), census: &Census) -> Option<Violation> {
         let is_owed = |entry: &&Entry| {
             let writes = entry.updates.iter().any(|(of, _)| of == key);

@@ -1,7 +1,7 @@
 //! Backups beside transactions or a log: the first teller reads cluster snapshots, and checks that each is of one
 //! instant.
 //!
-//! Without a log, each operation appends a unique word to some keys. So a snapshot shows which operations it has.
+//! Without a log, each operation appends a unique word to some keys. So a snapshot shows which operations it contains.
 //! With tiny pages the keys are lists, and are read in pieces too.
 
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ use crate::judge::Violation;
 use crate::message::Key;
 use crate::options::Traffic;
 
-/// How often the last backup may fail in a healthy cluster. Some of the nodes that it tries may be gone.
+/// How often the last backup may fail in a healthy cluster. Some of the nodes that the backup tries may be gone.
 const TRIES: usize = 60;
 
 type Values = BTreeMap<Key, Vec<Bytes>>;
@@ -150,7 +150,7 @@ impl Teller {
         Some(all)
     }
 
-    /// The value of a list, from its pieces.
+    /// Reads the value of a list from a snapshot, piece by piece.
     async fn read_list(&self, id: SnapshotId, key: Key) -> Option<Bytes> {
         let (mut value, mut next) = (Vec::new(), Some(None));
         while let Some(after) = next {
@@ -197,7 +197,7 @@ impl Backups {
         self.appends.iter().map(|append| append.ended).chain(self.made.iter().map(|_| Ended::Ok))
     }
 
-    /// `is_whole`: every key has a majority of its homes.
+    /// Checks the backups of the run. `is_whole` says that every key still has a majority of its replicas.
     pub(crate) fn judge(&self, is_whole: bool) -> Vec<Violation> {
         let stuck = (is_whole && !self.has_last).then(|| {
             Violation::new("liveness", format_args!("{TRIES} backups failed although nothing is wrong any more"))

@@ -1,4 +1,4 @@
-//! Transactions with fencing tokens: a teller writes with the last version of the lock that it has read.
+//! Transactions with fencing tokens: a client writes with the last version of the lock that it has read.
 //!
 //! The [accounts](super::accounts) judge that such a transaction is atomic and serializable. This module judges:
 //! - from one version of a key to the next, the fencing token never falls;
@@ -73,7 +73,7 @@ impl Fences {
         self.0.iter().map(|write| write.fence).max().unwrap_or_default()
     }
 
-    /// The census knows which writes were applied, also if their tellers never heard.
+    /// Checks the fenced writes. The census knows which writes were applied, even if their clients never heard.
     pub(crate) fn judge(&self, census: &Census) -> Vec<Violation> {
         let version = |write: &Write| Some(census.contained(write.key, &write.id)?.token);
         let mut applied = Vec::from_iter(self.0.iter().filter(|write| version(write).is_some()));

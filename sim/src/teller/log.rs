@@ -1,7 +1,7 @@
-//! What tellers do with a log, and what that must look like in the end.
+//! The workload of a run with a log, and the checks of its results.
 //!
-//! The first key is its tail. The second is the position of a consumer, and to the third that appends the position of
-//! each entry that it processes. The others are chunks.
+//! The first key is the log's tail. The second key is the position of a consumer. To the third key the consumer appends
+//! the position of each entry that it processes. The other keys are chunks.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ struct Push {
 /// The record of the transaction clients' operations on the log.
 #[derive(Debug, Default)]
 pub(crate) struct Logged {
-    /// Entries that were sent.
+    /// The number of entries that were sent.
     sent: u64,
     pushes: Vec<Push>,
     /// The entries that reads have shown, each with its position.
@@ -45,7 +45,7 @@ pub(crate) struct Logged {
     /// The highest position before which somebody has asked to trim.
     trimmed: u64,
     violations: Vec<Violation>,
-    /// The end of the log, if all of it was read at last.
+    /// The end of the log, if the whole log was read at the end of the run.
     end: Option<u64>,
 }
 
@@ -178,7 +178,7 @@ impl Logged {
         self.pushes.iter().map(|push| push.ended)
     }
 
-    /// `is_whole`: every key has a majority of its homes.
+    /// Checks the log's pushes and reads. `is_whole` says that every key still has a majority of its replicas.
     pub(crate) fn judge(&self, is_whole: bool) -> Vec<Violation> {
         let mut violations = self.violations.clone();
         let mut blame = |kind, words: String| violations.push(Violation::new(kind, words));

@@ -1,4 +1,4 @@
-//! What tellers do with collections and counters. Each key keeps its type, and has few places, so that changes meet.
+//! The workload of collections and counters. Each key keeps its type, and has few fields, so that changes collide.
 
 mod judge;
 mod query;
@@ -117,7 +117,7 @@ impl Teller {
         let expires = self.options.traffic.expires_collections(self.options.seed);
         // Counts in pages race with deletes there.
         let counts = is_long && !expires && kind == Some(Kind::Hash) && of_key.chance(500);
-        // In such a key, the same pages of the score index come and go.
+        // In a key that repeats, the same pages of the score index come and go.
         let repeats = !expires && kind == Some(Kind::SortedSet) && of_key.chance(400);
         // Deletes have the contexts of answers there. Sets have no counts, of which a context could cover a part.
         let reuses_contexts = is_long && !expires && kind == Some(Kind::Set) && of_key.chance(600);
@@ -149,7 +149,7 @@ impl Teller {
         {
             return self.query(key, kind, level(&levels.reads)).await;
         }
-        // No other teller writes this number, and no sum of counts comes near it.
+        // No other client writes this number, and no sum of counts comes near it.
         let (teller, count) = (u64::from(self.number), self.books.borrow().left);
         let value = (u64::from(count) * 10 + teller) * 1_000_000;
         let (now_ms, names) = (WALL_BEGIN_MS + self.now().0 / 1_000, of_key.pick(&[4, 12, NAMES]));
@@ -275,19 +275,20 @@ fn name(random: &mut Random, names: u64) -> Bytes {
     format!("m{}", random.below(names)).into()
 }
 
-/// A change of several entries.
+/// Draws a command that changes several entries.
 fn drawn_long(random: &mut Random, kind: Kind, names: u64, value: u64) -> Command {
     let (count, end) = (random.between(1, names / 5 + 1), random.pick(&[End::Front, End::Back]));
     let names = BTreeSet::from_iter((0..count).map(|_| name(random, names))).into_iter();
     let values = (value..).map(|value| Bytes::from(value.to_string()));
     match (kind, random.below(100)) {
         (Kind::List, 18..25) => {
-            // Each names an end, so it removes something, as the trims do.
+            // Each pair of indexes names an end of the list, so the command removes something, as the trims do.
             let indexes = random.pick(&[["0", "2"], ["-1", "1"], ["5", "0"], ["-3", "-1"], ["0", "-1"]]);
             Command::Remove { kind, names: indexes.map(Bytes::from).into() }
         }
         (Kind::List, 0..18) => {
-            // Each removes something. The judge could not tell one that does not from the change before it.
+            // Each trim removes something. The checker could not tell a trim that removes nothing from the change
+            // before it.
             let (first, last) = random.pick(&[(1, -1), (0, -2), (2, -3), (1, 6), (-9, -2)]);
             Command::Trim(first, last)
         }
@@ -313,7 +314,8 @@ fn drawn(random: &mut Random, kind: Option<Kind>, value: Bytes) -> Does {
         (None, _) => Command::Add(Counter::Value, by),
         (Some(kind @ Kind::List), 7..35) => Command::Pop { kind, end, count: 1, seed: 0 },
         (Some(Kind::List), _) => Command::Push(end, vec![value]),
-        // Only `n` is counted. It is never put: a put may be retried, and nobody can say what that does to a count.
+        // Only the field `n` is counted. `n` is never put: a put may be retried, and the effect of that on a count is
+        // undefined.
         (Some(Kind::Hash), 7..22) => Command::Add(Counter::Field("n".into()), by),
         (Some(Kind::SortedSet), 7..22) => Command::Add(Counter::Score("n".into()), by),
         (Some(kind), 22..30) => Command::Remove { kind, names: vec!["n".into(), names[0].clone()] },

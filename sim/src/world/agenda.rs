@@ -1,4 +1,4 @@
-//! Events by their time. Those of one tick come in the order in which they were added.
+//! The event queue, ordered by time. Events of one tick come in the order in which they were added.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -8,8 +8,8 @@ use quorate_protocol::Tick;
 /// The queue of future events.
 #[derive(Debug)]
 pub(super) struct Agenda<E> {
-    /// The time of each event, its number, and its place in `events`, which stay in place while the heap is sorted.
-    /// They are one number of 64, 32 and 32 bits, which is compared without a branch.
+    /// The time of each event, its number, and its index in `events`. The events stay in place while the heap is
+    /// sorted. The three are packed into one number (64, 32 and 32 bits), which is compared without a branch.
     order: BinaryHeap<Reverse<u128>>,
     events: Vec<Option<E>>,
     free: Vec<usize>,
@@ -45,7 +45,7 @@ impl<E> Agenda<E> {
         Some((at, self.events[place].take().expect("an event is taken once")))
     }
 
-    /// Cancels all other events.
+    /// Cancels the events for which `stays` returns false.
     pub(super) fn retain(&mut self, stays: impl Fn(&E) -> bool) {
         self.order.retain(|it| self.events[time_and_place(it).1].take_if(|event| !stays(event)).is_none());
     }

@@ -1,9 +1,9 @@
 //! Nodes that start with an empty data directory, and found, join or are rebuilt by
 //! [`quorate_protocol::membership::bootstrap`].
 //!
-//! A round of questions takes no time here: each node that runs and is not cut off answers, unless the answer is lost.
-//! The request for admission goes to a member's own tasks, and a later round fetches the answer. Now
-//! and then the process dies before it makes its directory, or the lost disk turns up again for a while.
+//! A round of peer requests takes no time here: each node that runs and is not cut off answers, unless the answer is
+//! lost. The request for admission goes to a member's own tasks, and a later round fetches the answer. Now and then the
+//! process dies before it makes its directory, or the lost disk turns up again for a while.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,9 +33,9 @@ const DIES_PERMILLE: u32 = 200;
 /// A node without a data directory.
 #[derive(Debug, Default)]
 pub(super) struct Empty {
-    /// The random number of its process.
+    /// The random number that identifies the node's process.
     claim: u64,
-    /// The member that it has asked for admission, and the number of that request.
+    /// The member that the node has asked for admission, and the number of that request.
     asked: Option<(NodeId, u64)>,
     /// The node as it was before it lost its disk.
     pub(super) before: Option<Box<Node>>,
@@ -122,7 +122,7 @@ impl World {
         self.ask_again(node, claim);
     }
 
-    /// The nodes that dial an empty one as their peer.
+    /// Returns the nodes that dial `node`, which has no data directory, as their peer.
     fn callers(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
         let dials = move |it: &Node| it.state == State::Running && it.layout().others(it.id).contains(&node);
         let callers = self.nodes.values().filter(move |it| dials(it)).map(|it| it.id);

@@ -1,9 +1,9 @@
 //! Tests of clearing and removing a bucket, under random faults and moves.
 //!
 //! Clients write and read one key of the bucket `gone`, which the operator clears, or removes and creates again.
-//! Transactions append their number to its other key, and to both keys of the bucket `kept`. Many lose their
-//! coordinator right after its answer. The history checkers know no clear, so the checks are here.
-//! In some runs one of the two buckets keeps a single copy.
+//! Transactions append their number to the other key of `gone`, and to both keys of the bucket `kept`. Many
+//! transactions lose their coordinator right after it has answered. The history checkers know no clear, so the checks
+//! are here. In some runs one of the two buckets keeps a single copy.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,8 @@
 //! Cluster time under wrong clocks: the workload `clock`.
 //!
-//! One node of three has a wrong wall clock, which may also jump. The first client is its gateway: it shares that
-//! clock, and reads the node's bounds directly. The other clients have wrong clocks too, and ask over the network.
+//! One node of three has a wrong wall clock, which may also jump. The first client is that node's gateway: it shares
+//! the node's clock, and reads the node's bounds directly. The other clients have wrong clocks too, and ask over the
+//! network.
 //!
 //! **Checks**, beside those of every run:
 //! - Every client dates its operations near the true time.

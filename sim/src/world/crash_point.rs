@@ -7,7 +7,7 @@ use crate::census::Sight;
 use crate::driver::Action;
 use crate::fault::{Episode, Fault, FaultKind, Strike};
 
-/// Upon what a process dies.
+/// The action after which a process dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CrashPoint {
     /// Right after a write, which is not synced yet.
@@ -65,7 +65,7 @@ impl World {
         let most = if crash_point == CrashPoint::Write { self.options.node.sync_micros_max / 2 } else { 1 };
         let dies = self.now.after(self.chance(node).below(most));
         self.plan(dies, FaultKind::Crash, Strike { episode, fault: Fault::Crash(node) });
-        // Back before anybody has done its work: what it did last, it may do again.
+        // The process is back before any other node has finished its work, so the process may repeat its last action.
         if !self.chance(node).chance(LATE_PERMILLE) {
             let back = dies.after(self.chance(node).below(BACK_MICROS_MAX));
             self.plan(back, FaultKind::Crash, Strike { episode, fault: Fault::Start(node) });

@@ -21,10 +21,10 @@ use crate::options::Traffic;
 const KEY: Key = Key(0);
 const DEADLINE_MICROS: u64 = 3_000_000;
 
-/// Longer than a node needs until its traces are complete.
+/// A wait that is longer than a node needs until its traces are complete, in microseconds.
 const WARM_UP_MICROS: u64 = 32_000_000;
 
-/// Enough for a move.
+/// A wait that is long enough for a key to move, in microseconds.
 const MOVE_MICROS: u64 = 10_000_000;
 
 impl World {
@@ -96,7 +96,7 @@ impl World {
         })
     }
 
-    /// Returns a replica that stays.
+    /// Moves the key to the replicas `to`. Returns a replica that stays.
     fn move_key(&mut self, to: &PreferenceList) -> NodeId {
         let (stayer, group) = (to.as_slice()[0], KEY.group(self.layout()));
         self.run_until(self.now.after(DEADLINE_MICROS));
@@ -115,7 +115,7 @@ impl World {
         OpId { client: ClientId(u128::MAX), lane: OpId::EVENTUAL, seq, issued_ms: WALL_BEGIN_MS + self.now.0 / 1_000 }
     }
 
-    /// Puts a value of its own, and returns the value if the put was acknowledged.
+    /// Puts a unique value, and returns the value if the put was acknowledged.
     fn put(&mut self, node: NodeId, (op, attempt): (OpId, Attempt), level: Level) -> Option<Bytes> {
         let value = Bytes::from(format!("last{}", op.seq));
         let put = Mutation { key: KEY, op, attempt, session: None, micros_left: DEADLINE_MICROS, confirmed: None };

@@ -32,7 +32,7 @@ const HEARD_PERMILLE: u32 = 700;
 /// Longest pause of a process whose connections broke upon a write, in microseconds.
 const SHAKEN_MICROS_MAX: u64 = 400_000;
 
-/// Time within which a process that was paused has read what came meanwhile, in microseconds.
+/// The time within which a resumed process has read the messages that arrived during its pause, in microseconds.
 const CATCH_UP_MICROS: u64 = 50_000;
 
 impl World {
@@ -41,8 +41,8 @@ impl World {
         self.fault_random.value_mut(&node).expect("nodes stay")
     }
 
-    /// Does a fault of an episode and says so, if it can be done now. A fault that another episode still keeps does
-    /// not end.
+    /// Injects a fault of an episode and notes it in the trace, if the fault is possible now. A fault that another
+    /// episode still keeps active does not end.
     pub(crate) fn strike(&mut self, kind: FaultKind, strike: &Strike) {
         let Strike { episode, fault } = strike;
         if let Some((active_fault, begins)) = fault.active_fault() {
@@ -66,7 +66,7 @@ impl World {
         self.nodes.value_mut(&node).expect("nodes stay")
     }
 
-    /// Does a fault; false if it cannot be done now.
+    /// Injects a fault. Returns false if the fault is not possible now.
     pub(crate) fn inflict(&mut self, episode: Episode, fault: &Fault) -> bool {
         match fault {
             Fault::Cut { from, to } => self.network.cut(episode, *from, *to),
@@ -262,7 +262,7 @@ impl World {
         }
         self.lose(node);
         if bootstraps {
-            // A node that was rebuilt has all copies again: only those that are out together excuse a loss.
+            // A rebuilt node has all its copies again: only nodes that are out at the same time excuse a loss.
             self.recorder.disks_lost = self.recorder.disks_lost.min((self.options.replicas / 2).into());
             self.empty(node);
             self.node(node).has_lost = true;
@@ -278,7 +278,7 @@ impl World {
         true
     }
 
-    /// A node that has left is stopped for good. All that it held as a replica must be elsewhere.
+    /// Stops for good a node that has left. All data that the node held as a replica must be elsewhere by now.
     pub(super) fn retire(&mut self, node: NodeId) {
         self.crash(node);
         self.empty.remove(&node);
@@ -328,7 +328,7 @@ impl World {
         let lost = self.held_by_none(&others, |_| true);
         self.recorder.lost.extend(lost);
         self.recorder.disks_lost += 1;
-        // A node that is rebuilt must not vote without its promises: only a new layout excuses them.
+        // A rebuilt node must not vote without its promises: only a new layout releases the node from those promises.
         if self.options.traffic != Traffic::Upgrade {
             self.census.forget(node);
         }
@@ -339,7 +339,7 @@ impl World {
         let others: Vec<&Image> =
             self.nodes.values().filter(|other| other.id != node).map(|other| other.disk.durable()).collect();
         let lost = self.held_by_none(&others, |of| of == key);
-        // No other disk is lost in such a run.
+        // No other disk is lost in this kind of run.
         self.recorder.disks_lost = 1;
         self.recorder.lost.extend(lost);
     }
@@ -351,7 +351,7 @@ impl World {
         self.recorder.lost.extend(lost);
     }
 
-    /// Operations with a version that none of these disks holds.
+    /// Returns the operations with a version that none of the disks in `images` holds.
     fn held_by_none(&self, images: &[&Image], of: impl Fn(Key) -> bool) -> Vec<Index> {
         let holds = |image: &Image, key: Key, dot: Dot| {
             let in_record = image.purged.covers(dot)

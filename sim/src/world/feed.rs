@@ -1,7 +1,7 @@
 //! The workloads `feed` and `staleness`: writes of every kind on two keys of a bucket with a change feed.
 //!
-//! An operator clears the bucket, moves its keys, and turns the feed off and on. Clients call a node directly, as its
-//! gateways do. The [`consumer`] and the [`bound`] have their own judges.
+//! An operator clears the bucket, moves its keys, and turns the feed off and on. Clients call a node directly, as the
+//! node's gateways do. The [`consumer`] and the [`bound`] have their own checkers.
 
 mod bound;
 mod consumer;
@@ -33,14 +33,14 @@ use crate::random::Random;
 
 const DEADLINE_MICROS: u64 = 3_000_000;
 
-/// Longer than any run.
+/// A retention time that is longer than any run, in milliseconds.
 const KEEP_ALL_MS: u64 = 3_600_000;
 
 /// The clients of a run.
 #[derive(Debug)]
 pub(super) struct FeedRun {
     random: Random,
-    /// Writes end after so many more, or at this tick.
+    /// The number of writes left, and the tick at which writes end at the latest.
     left: (u32, Tick),
     /// How many of 1,000 steps write. Rare writes hide no skipped change, and leave time for purges.
     write_permille: u32,

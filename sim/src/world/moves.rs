@@ -1,7 +1,7 @@
-//! Keys that move while the run goes on: who wants it, and which layouts there have been.
+//! Moves of keys during a run: who asks for a move, and which layouts there have been.
 //!
-//! Nodes agree on the next layout by their register, see `quorate_protocol::membership::register`. Here it is only seen
-//! that they do.
+//! Nodes agree on the next layout through their Paxos register, see `quorate_protocol::membership::register`. This
+//! module only checks that the nodes agree.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -22,19 +22,19 @@ use crate::message::Key;
 use crate::options::{Options, Traffic};
 use crate::random::Random;
 
-/// How long after a change of members its node is started or stopped at most, in microseconds.
+/// The longest delay from a change of members until the node concerned is started or stopped, in microseconds.
 const OPERATOR_MICROS_MAX: u64 = 2_000_000;
 
-/// Most moves of a run.
+/// The most moves in a run.
 const MOVES_MAX: u64 = 80;
 
-/// How many of 1,000 moves are given up if somebody wants another one while they last.
+/// How many of 1,000 moves are aborted when another move is asked for before they have finished.
 const ABORT_PERMILLE: u32 = 250;
 
 /// Faults after which a node comes back with another disk, or never.
 pub(super) const LOSES_DISKS: [FaultKind; 3] = [FaultKind::FlippedBits, FaultKind::DiskLoss, FaultKind::OldCopy];
 
-/// How many of 1,000 times a home loses what it held of a key, rather than that the key moves.
+/// In how many of 1,000 cases a replica loses its copy of a key, instead of the key moving.
 const LOST_PERMILLE: u32 = 200;
 
 /// How many of 1,000 moves leave a key with one copy more or fewer.
@@ -59,8 +59,8 @@ impl World {
         }
     }
 
-    /// Somebody asks a node to move some key, or to give up its move. Somebody else may want something else, of another
-    /// node.
+    /// Asks a node to move some key, or to abort the key's move. Sometimes a second node is asked for a different
+    /// change at the same time.
     pub(super) fn move_some_keys(&mut self) {
         let mut random = self.options.random_of("move", self.now.0);
         let mut asked: Vec<NodeId> = self.up().collect();
@@ -100,14 +100,16 @@ impl World {
         layout.after(|next| next.begin(key.group(layout), &to))
     }
 
-    /// Data is gone if one home loses it and the other's disk is lost too. One of two replicas is no majority.
+    /// Returns whether no disk is lost in this run and keys have at least three replicas. Data is gone if one replica
+    /// loses its copy and the other's disk is lost too. One of two replicas is no majority.
     fn is_lossless(&self) -> bool {
         self.options.replicas >= 3
             && !matches!(self.options.traffic, Traffic::Upgrade | Traffic::Recovery)
             && !LOSES_DISKS.iter().any(|kind| self.options.faults.contains(kind))
     }
 
-    /// The layout in which one node gives away all that it holds, or takes some of all that it lacks.
+    /// Returns the layout in which one node gives away all the keys that it holds, or takes some of the keys that it
+    /// lacks.
     fn joins_or_leaves(&self, layout: &Layout, keys: &[Key], random: &mut Random) -> Option<Layout> {
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
         let (node, joins) = (random.pick(&nodes), random.chance(500));
@@ -132,7 +134,7 @@ impl World {
         self.nodes.values().map(Box::as_ref).filter(is_up).map(|node| node.id)
     }
 
-    /// Other homes for a key: mostly with one node replaced.
+    /// Draws other replicas for a key, mostly by replacing one node.
     fn elsewhere(&self, homes: &PreferenceList, random: &mut Random) -> PreferenceList {
         let mut nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
         random.shuffle(&mut nodes);
@@ -140,7 +142,7 @@ impl World {
             let gone = random.pick(homes.as_slice());
             nodes.sort_by_key(|node| (*node == gone, !homes.contains(*node)));
         }
-        // A run may lose so many disks that fewer copies than it began with would not do.
+        // A run may lose disks, so a key needs at least as many copies as the run began with.
         let fewer = (homes.len() - 1).max(usize::from(self.options.replicas));
         let other = if random.chance(500) { fewer } else { (homes.len() + 1).min(nodes.len()) };
         nodes.truncate(if random.chance(RESIZED_PERMILLE) { other } else { homes.len() });
@@ -152,7 +154,7 @@ impl World {
         self.layouts.last_key_value().expect("there is a first one").1
     }
 
-    /// Where a key lives.
+    /// Returns the placement of a key in the newest layout.
     pub(crate) fn placed(&self, key: Key) -> &Placed {
         key.placed(self.layout())
     }
@@ -166,7 +168,8 @@ impl World {
     /// Nodes may act by this layout from now on.
     pub(super) fn adopt(&mut self, layout: Layout) {
         if self.options.traffic == Traffic::Recovery && layout.epoch() < self.layout().epoch() {
-            // A recovery has overtaken it. A register that has lost its majority may even choose a ring epoch again.
+            // A recovery has overtaken this layout. A register that has lost its majority may even choose a ring epoch
+            // again.
             self.layouts.entry(layout.epoch()).or_insert_with(|| Arc::new(layout));
             return;
         }
@@ -215,7 +218,8 @@ impl World {
         self.census.violations.push(Violation::new("layouts-diverge", words));
     }
 
-    /// Has it agreed on that nodes are gone for good, so that nobody waits for them. False if that is known.
+    /// Asks the cluster to agree that lost nodes are gone for good, so that nobody waits for them. Returns false if the
+    /// cluster knows that already.
     pub(crate) fn strike_off(&mut self) -> bool {
         if self.options.has_ring {
             self.start_and_stop_nodes();

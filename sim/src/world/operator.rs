@@ -1,7 +1,7 @@
 //! The operator of a run with a ring: asks for the changes that `quorate node` and `quorate bucket` ask for, at random.
 //!
 //! The nodes decide whether to make a change, and which keys move where. A node that has joined begins with an empty
-//! disk and the layout that it was told. One that has left is stopped, and its id may be readmitted.
+//! disk and the layout that it was told. A node that has left is stopped, and its id may be readmitted.
 
 use std::sync::Arc;
 
@@ -63,7 +63,7 @@ impl World {
             9 => LayoutChange::Pause(!layout.is_paused() && random.chance(500)),
             10 => LayoutChange::Abort,
             _ => {
-                // A run may lose so many disks that fewer copies than it began with would not do.
+                // A run may lose disks, so the bucket needs at least as many copies as the run began with.
                 let replicas = self.options.replicas + random.pick(&[0, 0, 1]);
                 LayoutChange::SetBucket(BucketProperties { replicas, ..layout.buckets()[&BUCKET].clone() })
             }

@@ -1,7 +1,8 @@
 //! Disaster recovery: the workload `recovery`.
 //!
-//! While clients work and keys move, some nodes are lost for good. Once all other members run, the operator does what
-//! `quorate node recover` does: it asks the node with the newest layout to go on without them. Other faults go on.
+//! While clients work and keys move, some nodes are lost for good. Once all other members run, the operator does the
+//! same as `quorate node recover`: it asks the node with the newest layout to go on without the lost nodes. Other
+//! faults continue.
 //!
 //! **Checks.**
 //! - Keys that the command reports with a majority keep every promise, unless all survivors have missed their move.
@@ -151,7 +152,8 @@ impl World {
         left
     }
 
-    /// A recovery takes effect when a node acts by its layout. The register does not choose it.
+    /// Notes that a recovery has taken effect, which is when a node acts by the recovery's layout. The register does
+    /// not choose that layout.
     pub(super) fn notice_recovery(&mut self, epoch: RingEpoch) {
         let Some(Request { before, next, left }) = self.disaster.asked.remove(&epoch) else { return };
         let lost = before.members().keys().copied().filter(|node| next.is_given_up(*node)).collect();
@@ -181,7 +183,8 @@ impl World {
         self.adopt(next);
     }
 
-    /// A chosen state of a damaged key must not cover the dots of its next writes: replicas would drop those writes.
+    /// Checks that a chosen state of a damaged key does not cover the dots of the key's next writes: replicas would
+    /// drop those writes.
     pub(super) fn check_next_dots(&mut self, key: Key, chosen: &PaxosState) {
         let next = Dot { actor: Actor::Chain(chosen.inc), n: chosen.seq + 1 };
         if self.census.damaged.contains(&key) && chosen.siblings.context().covers(next) {
@@ -221,8 +224,8 @@ impl World {
     }
 }
 
-/// The value of an acknowledged write, from index `first` on, that a later read misses. Both are at `quorum` or above.
-/// The read may show any write that had not ended before this one began.
+/// Returns the value of an acknowledged write, from index `first` on, that a later read misses. The write and the read
+/// are at `quorum` or above. The read may show any write that had not ended before this write began.
 fn missed_write(history: &History, key: KeyId, first: usize) -> Option<&str> {
     let of_key = |first| history.operations.iter().skip(first).filter(move |it| it.key == key);
     let strict = || of_key(first).filter(|it| it.outcome == Outcome::Ok && Promise::of(history, it) != Promise::Weak);

@@ -26,7 +26,8 @@ use crate::recorder::Given;
 
 const CHECK_MICROS: usize = 250_000;
 
-/// Whether each region keeps at least two copies. With one, a lost disk takes acknowledged local writes with it.
+/// Returns whether each region keeps at least two copies. With one copy, the loss of a disk loses acknowledged local
+/// writes.
 pub(super) fn survive_losses(options: &Options) -> bool {
     LOSES_DISKS.iter().any(|kind| options.faults.contains(kind)) || options.random_of("losses", 0).chance(400)
 }
@@ -99,7 +100,8 @@ impl World {
         }
     }
 
-    /// An acknowledged write that a local read by the newest layout could miss, although it is owed.
+    /// Finds an acknowledged write that a local read by the newest layout could miss, although the read must see the
+    /// write.
     fn exposed_write(&self, key: Key, dots: &[Given]) -> Option<Violation> {
         let (placed, history) = (self.placed(key), &self.recorder.history);
         dots.iter().filter_map(|given| given.index).find_map(|index| {

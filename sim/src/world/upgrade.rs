@@ -1,7 +1,7 @@
 //! The operator of the workload `upgrade`: restarts nodes with the new binary and the old one, and finalises.
 //!
-//! A binary is the newest protocol version that it speaks. The operator tries the old one at any time, also too late.
-//! A data directory that is marked refuses it, and the node starts with the new one.
+//! A binary is modelled by the newest protocol version that it speaks. The operator tries the old binary at any time,
+//! even too late. A data directory that is marked refuses the old binary, and the node starts with the new one.
 //!
 //! **Checks.**
 //! - No member runs a binary below the cluster version, and no node is sent what its binary does not know.
@@ -25,7 +25,7 @@ use crate::random::Random;
 /// Most things that the operator does during the chaos.
 const ACTS_MAX: u64 = 40;
 
-/// Longest time between the notice that a node stops and its end, and between that and its start, in microseconds.
+/// The longest time from a node's shutdown notice to its stop, and (below) from its stop to its start, in microseconds.
 const STOPS_WITHIN: u64 = 200_000;
 const STARTS_WITHIN: u64 = 2_000_000;
 
@@ -38,15 +38,15 @@ const COMPLETE_WITHIN: u64 = 120 * HEARTBEAT_MICROS;
 /// How long the operator waits then before the next request, in microseconds. Requests at once only compete.
 const ASK_EVERY: u64 = 6 * HEARTBEAT_MICROS;
 
-/// The episodes of restarts are numbered from here: above those of all faults.
+/// The number of the first episode of a restart: above the episodes of all faults.
 const EPISODES: u32 = 1 << 20;
 
-/// Something that the operator does.
+/// An action of the operator during an upgrade.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Act {
-    /// Anything, at random.
+    /// Does an action that is drawn at random.
     Any(u32),
-    /// Asks whether a node is ready, until it is.
+    /// Probes a node's readiness, until the node is ready.
     Probe(NodeId),
 }
 
@@ -110,7 +110,8 @@ impl World {
         }
     }
 
-    /// Under faults, what a node knows of its peers may be out of date. So it is judged only without any.
+    /// Checks a node's readiness probe. Under faults a node's knowledge of its peers may be out of date, so the probe
+    /// is checked only in runs without faults.
     fn probe(&mut self, node: NodeId) {
         if !self.options.faults.is_empty() || self.state(node) != State::Running {
             return;
@@ -153,7 +154,7 @@ impl World {
         }
     }
 
-    /// Does what is left to do once nothing is wrong any more.
+    /// Completes the upgrade after all faults have healed.
     pub(crate) fn complete_upgrade(&mut self) -> Option<Violation> {
         let end = self.now.after(COMPLETE_WITHIN);
         loop {
@@ -173,7 +174,8 @@ impl World {
         }
     }
 
-    /// Restarts the nodes that run the old binary, gives up those that cannot come back, and asks one to finalise.
+    /// Restarts the nodes that run the old binary, gives up the nodes that cannot come back, and asks one node to
+    /// finalise.
     fn upgrade_all(&mut self) {
         for node in self.nodes.keys().copied().collect::<Vec<_>>() {
             self.node(node).installed = ProtocolVersion::NEWEST;

@@ -1,4 +1,4 @@
-//! Somebody who follows all keys: in the end it must have been told what each of them holds.
+//! A client that watches all keys. In the end the client must have been told what each key holds.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,14 +13,14 @@ use crate::driver::Watching;
 use crate::judge::Violation;
 use crate::message::{Address, Key, Message, Payload};
 
-/// How long a node is waited for before it is asked again, in microseconds.
+/// How long the client waits for a node before it asks the node again, in microseconds.
 const PATIENCE_MICROS: u64 = 4_000_000;
 
 /// Pause after a read that failed, in microseconds.
 const RETRY_MICROS: u64 = 100_000;
 
-/// Time within which everything is told once nothing is wrong, in microseconds: longer than a question and its answer
-/// can take that were lost.
+/// The time within which every change is reported once all faults have healed, in microseconds. It is longer than a
+/// lost request and its answer can take.
 const LAST_NEWS_MICROS: u64 = 3 * PATIENCE_MICROS;
 
 /// The client that follows all keys.
@@ -28,7 +28,7 @@ const LAST_NEWS_MICROS: u64 = 3 * PATIENCE_MICROS;
 pub(super) struct Follower {
     machine: Watch<Key, Vec<Bytes>>,
     level: Option<Level>,
-    /// Questions that are out.
+    /// The outstanding request to each node.
     asked: BTreeMap<NodeId, u64>,
     questions: u64,
     to_read: VecDeque<Key>,
@@ -111,7 +111,7 @@ impl World {
         }
     }
 
-    /// A read has ended.
+    /// Handles the end of the watching client's read of a changed key.
     pub(super) fn has_read_followed(&mut self, ended: Ended) {
         if ended != Ended::Succeeded {
             let (client, key) = (self.follower(), self.follower.to_read.front().copied());
@@ -127,7 +127,7 @@ impl World {
         self.read_followed();
     }
 
-    /// Compares what was told last with what replicas hold in the end.
+    /// Compares what the watching client was told last with what the replicas hold in the end.
     pub(crate) fn judge_follower(&mut self, keys: &[Key]) -> Vec<Violation> {
         self.follower.is_over = true;
         self.run_until(self.now.after(LAST_NEWS_MICROS));

@@ -1,4 +1,4 @@
-//! Whether each replica and each read shows of a collection what the operations say.
+//! Checks that each replica and each read shows the collection that the operations imply.
 //!
 //! The checker keeps a log of all operations, each with the dots that its coordinator knew, and knows nothing of items
 //! or deltas. An observer that knows of some operations must show, in each CRDT field, what none of those operations
@@ -62,7 +62,7 @@ fn number(bytes: &[u8]) -> i64 {
     text(bytes).parse().expect("tellers write numbers")
 }
 
-/// The entries of a collection. Those of a list count as fields, named by their values.
+/// Returns the entries of a collection. The entries of a list count as fields, named by their values.
 fn entries(kind: Kind, words: &[Bytes]) -> impl Iterator<Item = (Place, i64)> {
     let named = if kind == Kind::List { Kind::Hash } else { kind };
     words.chunks(kind.width()).map(move |it| (Place::named(named, it[0].clone()), it.get(1).map_or(0, |it| number(it))))
@@ -114,7 +114,7 @@ impl Applied<'_> {
         }
     }
 
-    /// Whether whatever begins at this time and level has to know of it.
+    /// Returns whether an operation that begins at `begun`, at `level`, must see this application.
     fn is_promised(&self, level: Level, begun: Tick) -> bool {
         let Asked { level: own, time, may_be_old, .. } = *self.asked;
         let may_miss = may_be_old && own == Level::Linearizable && level != own;
@@ -130,7 +130,7 @@ impl Applied<'_> {
     /// `Some(false)` if it only may.
     fn replaces(&self, earlier: &Self, place: &Place) -> Option<bool> {
         if self.minted.is_some_and(|it| it.supersedes.contains(&earlier.dot)) {
-            // A retried command spares all that it has found and that is newer, also its own earlier attempt.
+            // A retried command spares every newer entry that it has found, including its own earlier attempt.
             let is_spared = self.is_retry && self.past.covers(place, earlier.dot) && earlier.hlc >= self.hlc;
             return (!is_spared).then_some(true);
         }
@@ -195,7 +195,8 @@ fn allowed(steps: &[Step<'_>], knows: &[bool]) -> Vec<Option<i64>> {
     sums.chain((!is_there).then_some(counted)).collect()
 }
 
-/// A retry that finds its entries as an earlier attempt has left them must answer as that attempt did.
+/// Finds a miscounted retry. A retry that finds its entries as an earlier attempt left them must answer as that attempt
+/// did.
 fn miscounted(
     all: &[Applied<'_>],
     steps: &BTreeMap<Place, Vec<Step<'_>>>,
@@ -215,7 +216,8 @@ fn miscounted(
 }
 
 impl Typed {
-    /// `is_whole`: every key has a majority of its homes. `keeps_all`: no replica has lost or left anything.
+    /// Checks the collections and counters of the run. `is_whole` says that every key still has a majority of its
+    /// replicas. `keeps_all` says that no replica has lost or left anything.
     pub(crate) fn judge(&self, census: &Census, is_whole: bool, keeps_all: bool) -> Vec<Violation> {
         let mut violations = Vec::new();
         for key in self.asked.iter().map(|asked| asked.key).collect::<BTreeSet<Key>>() {
@@ -253,7 +255,8 @@ impl Typed {
         violations
     }
 
-    /// Whether a replica has purged an operation by some time, with the one that has replaced it.
+    /// Returns whether, by the time `at`, a replica has purged the operation `dot` together with the operation that
+    /// replaced it.
     fn is_purged(&self, dot: Dot, at: Tick) -> bool {
         self.purged.iter().any(|(when, deleted)| *when <= at && deleted.covers(dot))
     }
@@ -272,7 +275,7 @@ impl Typed {
             trimmed: Vec::new(),
         });
         let chosen = census.contained(asked.key, &asked.op).zip(census.state_with(asked.key, &asked.op));
-        // One that has changed nothing has the version of the one before it, if there is any.
+        // An operation that has changed nothing has the version of the operation before it, if there is one.
         let chosen = chosen.filter(|(applied, _)| applied.token.seq > 0).map(|(applied, state)| {
             let dot = Dot { actor: Actor::Chain(applied.token.inc), n: applied.token.seq };
             Applied {

@@ -66,7 +66,7 @@ impl Teller {
 }
 
 impl Typed {
-    /// Compares each answer with what replicas have held under its context.
+    /// Compares each query's answer with the versions that replicas have held under the answer's context.
     pub(super) fn judge_queries(&self) -> Option<Violation> {
         self.queried.iter().find_map(|Queried { key, query, context, found, at }| {
             let is_same =

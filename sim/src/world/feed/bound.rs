@@ -1,5 +1,5 @@
-//! The judge of bounded staleness. It holds each read to the age that it claims, which is less than its bound. A page
-//! of the feed that is up to date claims the time of its request.
+//! The checker of bounded staleness. Each read is held to the age that the read claims, which is less than its bound. A
+//! page of the feed that is up to date claims the time of its request.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,7 +1,9 @@
-//! A consumer that keeps a copy of the bucket. It sleeps, and dies before it has saved its cursor.
+//! A feed consumer that keeps a copy of the bucket. The consumer sometimes sleeps, or dies before it has saved its
+//! cursor.
 //!
-//! No value may return to its copy, and the copy must end equal to the bucket. After each page, every position of its
-//! cursor is checked against that replica's disk: a later write would hide a change that was skipped.
+//! No replaced value may return to the consumer's copy, and the copy must end equal to the bucket. After each page,
+//! every position of the cursor is checked against that replica's disk, because a later write would hide a skipped
+//! change.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,7 +67,8 @@ impl Consumer {
         Self { progress: Progress { partitions, ..Progress::default() }, ..Self::default() }
     }
 
-    /// Takes the page that has come, and asks a node for the next. It has faults while there is `chaos`.
+    /// Applies the page that has arrived, and asks a node for the next page. The consumer has faults while there is
+    /// `chaos`.
     pub(super) fn step(
         &mut self,
         world: &mut World,
@@ -144,7 +147,7 @@ impl Consumer {
         self.progress.partitions.iter().filter(|it| it.is_following()).find_map(|it| self.skipped(world, keyspace, it))
     }
 
-    /// A change that a replica holds, and that its log would not bring any more.
+    /// Finds a change that a replica holds, and that the replica's log would no longer deliver to the consumer.
     fn skipped(&self, world: &World, keyspace: BucketId, progress: &PartitionProgress) -> Option<Violation> {
         let (part, key) = ((keyspace, progress.partition), key_in(progress.partition));
         let seen = &self.seen[&key.within(keyspace)];
@@ -163,7 +166,7 @@ impl Consumer {
         })
     }
 
-    /// A key of which the copy differs from a replica that it should equal.
+    /// Finds a key whose copy at the consumer differs from a replica that the copy should equal.
     fn missed(&self, world: &World, keys: &[Key], cut_off: Option<NodeId>) -> Option<Violation> {
         let (keyspace, away) = (world.layout().keyspace(BUCKET)?, world.away());
         keys.iter().find_map(|key| {

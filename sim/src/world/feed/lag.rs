@@ -14,7 +14,7 @@ const KEY: Key = Key(1);
 const EPISODE: Episode = Episode(u32::MAX - 1);
 
 impl World {
-    /// The ledger judges the reads.
+    /// Reads at a replica that misses writes. The `Ledger` checks the reads.
     pub(super) fn read_at_a_lagging_replica(&mut self) {
         let mut random = self.options.random_of("lag", 0);
         let mut homes = self.placed(KEY).homes.as_slice().to_vec();
@@ -22,7 +22,8 @@ impl World {
         let (&[reader, peer, writer], true) = (homes.as_slice(), self.away().is_empty()) else { return };
         let spare = self.up().find(|node| !homes.contains(node) && !self.options.has_ring);
         if let Some(spare) = spare.filter(|_| random.chance(500)) {
-            // The reader cannot store the layouts in which the key moves away. The new majority then lacks its peer.
+            // The reader cannot store the layouts in which the key moves away. The new majority then lacks the reader's
+            // peer.
             self.inflict(EPISODE, &Fault::DiskFull(reader, true));
             let (layout, to) = (self.layout(), PreferenceList::new(vec![peer, writer, spare]).expect("they differ"));
             if let Some(next) = layout.after(|next| next.begin(KEY.group(layout), &to)) {

@@ -1,6 +1,6 @@
-//! The expiry of collections: which date holds, and that entries go by it and not before.
+//! Checks the expiry of collections: which expiry date holds, and that entries are removed at that date and not before.
 //!
-//! Only Paxos removes an expired collection. Such a round enters the log as a delete.
+//! Only Paxos removes an expired collection. The round that does so enters the log as a delete.
 
 use quorate_checker::history::Outcome as Ended;
 use quorate_protocol::api::collection::{Command, Kind};
@@ -17,14 +17,15 @@ use crate::teller::types::{Asked, Does, Seer, Sighting, Typed, latest_ms};
 const NEVER: u64 = u64::MAX;
 
 impl Typed {
-    /// A version that was purged although it had a date. That would hold for the next write on slower replicas.
+    /// Finds a version that was purged although it had an expiry date. On slower replicas that date would apply to the
+    /// next write.
     pub(super) fn purged_with_date(&self) -> Option<String> {
         let is_purged = |held: &Siblings| self.purged.iter().any(|(_, deleted)| *deleted == held.known().anywhere());
         let seen = self.sightings.iter().find(|it| it.held.expires_ms().is_some() && is_purged(&it.held))?;
         Some(format!("{} {} was purged while replicas held its date", seen.key, seen.held.context()))
     }
 
-    /// The delete that stands for an expiry. Nobody has asked for it, so nothing is promised of it.
+    /// Returns the delete that stands for an expiry. No client has asked for this delete, so it carries no promise.
     pub(super) fn expiry(&self, key: Key) -> Asked {
         let does = Does::Write(Body::Tombstone);
         Asked { key, level: Level::One, does, ended: Ended::Unknown, ..self.asked[0] }
@@ -39,7 +40,8 @@ impl Applied<'_> {
     }
 }
 
-/// The dates that may hold for whoever knows of some operations, and that some of them `had_entry` all along.
+/// Returns the expiry dates that may hold for an observer who `knows` some operations. `had_entry` tells whether the
+/// collection had an entry all along during an operation.
 fn dates(all: &[Applied<'_>], knows: impl Fn(Dot) -> bool, had_entry: impl Fn(&Applied<'_>) -> bool) -> Vec<u64> {
     let (mut dates, mut earliest) = (vec![NEVER], None);
     for (set, date) in all.iter().filter_map(|it| Some((it, it.date()?))).filter(|(it, _)| knows(it.dot)) {
@@ -48,7 +50,8 @@ fn dates(all: &[Applied<'_>], knows: impl Fn(Dot) -> bool, had_entry: impl Fn(&A
             let (follows, deletes) =
                 (other.replaces(set, &Place::Expiry).is_some(), matches!(other.asked.does, Does::Write(_)));
             is_replaced |= follows && (deletes || other.date().is_some());
-            // A command drops the date if it finds or leaves no entry. A delete with a later stamp outdates it.
+            // A command drops the date if the command finds or leaves no entry. A delete with a later stamp outdates
+            // the date.
             let is_earlier = other.hlc.zip(set.hlc).is_some_and(|(other, set)| other <= set)
                 || (set.hlc.is_none() && other.hlc.is_none());
             is_sure = is_sure && !is_replaced && (!deletes || is_earlier) && (!follows || had_entry(other));
@@ -64,7 +67,7 @@ pub(super) fn may_be_over(all: &[Applied<'_>], knows: impl Fn(Dot) -> bool, at: 
     dates(all, knows, |_| false).into_iter().any(|date| date <= latest_ms(at))
 }
 
-/// Adds a delete for each round that has removed all earlier entries, if it had the right to.
+/// Adds a delete for each round that has removed all earlier entries, if the round had the right to remove them.
 pub(super) fn add_deletes<'a>(
     all: &mut Vec<Applied<'a>>,
     asked: &'a Asked,
@@ -97,7 +100,7 @@ pub(super) fn add_deletes<'a>(
     }
 }
 
-/// Whether a round has popped an entry of a list that it has not pushed. Then the list had not expired.
+/// Returns whether a round has popped a list entry that the round did not push itself. If so, the list had not expired.
 fn pops_old(all: &[Applied<'_>], is_of_round: impl Fn(Dot) -> bool) -> bool {
     let of_round = || all.iter().filter(|it| is_of_round(it.dot));
     let pushed = Vec::from_iter(of_round().flat_map(Applied::effects).filter(|(_, it)| *it != Effect::Removes));

@@ -1,7 +1,7 @@
 //! The order of lists. Each operation is replayed on the entries that its coordinator knew.
 //!
-//! A push lands beyond the end of those, a pop takes that end, and a trim removes by position. All who show two entries
-//! must show them in that one order.
+//! A push lands beyond the end of those entries, a pop takes that end, and a trim removes by position. Every replica or
+//! read that shows two entries must show them in that one order.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::{Applied, number};
 use crate::call::ShortId;
 use crate::teller::types::{Does, Sighting};
 
-/// An entry, with the indices of the operations that have pushed and removed it.
+/// A list entry, with the indices of the operations that have pushed and removed the entry.
 struct Entry {
     /// The entry's rank, and its index among concurrent entries of that rank.
     position: (i64, usize),
@@ -32,7 +32,7 @@ pub(super) fn judge(
 ) -> Option<String> {
     let ties = Some(ties(all)).filter(|ties| !ties.is_empty())?;
     let has_seen = |it: &Applied<'_>, other: &Applied<'_>| {
-        // The delta of a fallback does not say that it remembers its own earlier pushes.
+        // The delta of a fallback does not say that the fallback remembers its own earlier pushes.
         let is_own =
             matches!(it.asked.does, Does::Command(_)) && other.dot.actor == it.dot.actor && other.dot.n < it.dot.n;
         let is_forgotten = is_purged(other.dot, it.asked.time.1) && !it.past.covers(&Place::Value, other.dot);
@@ -64,7 +64,7 @@ pub(super) fn judge(
             Does::Command(Command::Pop { count, .. }) => {
                 let taken = result.and_then(|it| Collection::read(Kind::List, it)).expect("a pop tells it").words;
                 list.truncate(*count as usize);
-                // One that finds nothing has the dot of the change before it, which may have taken the rest.
+                // A pop that finds nothing has the dot of the change before it, which may have taken the rest.
                 let follows_removal =
                     taken.is_empty() && all.iter().any(|it| it.dot == all[index].dot && it.may_remove());
                 if taken != list && !follows_removal {
