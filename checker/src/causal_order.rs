@@ -1,10 +1,10 @@
-//! Causal order across keys: a read has seen every write of its key that happened before it.
+//! Causal order across keys: a read has seen every write of its key that happened before the read.
 //!
-//! A write *happens before* an operation if that process had it acknowledged or had read it, or through a chain of such
-//! steps over any keys and processes. Each process has a vector clock: the last write of every process that it knows.
-//! Of the writes that a read owes, [`Lineage`] is asked about the last.
+//! A write *happens before* an operation if the operation's process had the write acknowledged or had read it, or
+//! through a chain of such steps over any keys and processes. Each process has a vector clock: the last write of every
+//! process that this process knows. Of the writes that a read must see, [`Lineage`] is asked about the last.
 //!
-//! A read that finds nothing does not say which delete it has seen, so no chain goes through it.
+//! A read that finds nothing does not say which delete it has seen, so no causal chain goes through that read.
 //!
 //! Source: Lamport, *Time, Clocks, and the Ordering of Events in a Distributed System* (1978).
 
@@ -16,7 +16,7 @@ use crate::finding::{Allowances, Judgement, Violation, op};
 use crate::history::{History, KeyId, Nanos, Operation, Outcome};
 use crate::lineage::{Lineage, Walker};
 
-/// Most operations times processes. A larger history is not judged.
+/// The largest product of operations and processes that is checked. A larger history is not checked.
 const WORK_MAX: usize = 64 << 20;
 
 /// A vector clock: for each process, the number of a write in the order of calls. 0 means no write.
@@ -49,7 +49,7 @@ enum Event {
     ReadEnds(usize),
 }
 
-/// Judges the operations that take part. Chains go only through those.
+/// Checks the causal order of the operations that `takes_part` selects. Causal chains go only through those operations.
 pub(crate) fn check(history: &History, takes_part: &dyn Fn(&Operation) -> bool, allow: &Allowances<'_>) -> Judgement {
     let (operations, mut judgement) = (&history.operations, Judgement::default());
     let mut processes = BTreeMap::from_iter(operations.iter().filter(|it| takes_part(it)).map(|it| (it.process, 0)));
@@ -124,7 +124,8 @@ fn learn(clock: &mut Clock, writes: &[Write], number: u32) {
 }
 
 impl Key {
-    /// Judges a read whose process knows these writes, and so what their processes had had acknowledged before.
+    /// Checks a read whose process knows the writes `known`, and therefore also the earlier acknowledged writes of
+    /// their processes.
     fn missed<'a>(
         &mut self,
         history: &History,

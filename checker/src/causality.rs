@@ -8,14 +8,16 @@
 //! - *Nothing unseen*: a write made with the context of an answer covers what that answer showed, and what that had
 //!   replaced, and nothing else. [`Detail::shown`](crate::history::Detail::shown) says what the answer had shown.
 //!
-//! A history lists what all attempts of a write have covered. A blind retry at a strict level supersedes its earlier
-//! attempts. So a context may have such a value unshown, and two such writes may each cover an attempt of the other.
+//! A history lists the values that all attempts of a write have covered. A blind retry at a strict level supersedes its
+//! earlier attempts. So a context may cover the value of a retried write without having shown it, and two retried
+//! writes may each cover an attempt of the other.
 //!
-//! **How.** Covers are edges between values. A circle is a strongly connected component of two or more values (Tarjan's
-//! algorithm, with a stack of its own). For the second promise, a covered value that was not shown must have been
-//! covered by some other write or delete called before: a context contains it only because somebody who replaced it was
-//! shown. A write that may have taken effect and does not say what it covered, such as a blind one without an answer,
-//! may have covered it: then nothing is judged. A *case* is an edge. Linear in the edges, after sorting.
+//! **How.** Covers are edges between values. A cycle is a strongly connected component of two or more values (Tarjan's
+//! algorithm, with an explicit stack). For the second promise, a covered value that was not shown must have been
+//! covered by some other write or delete called before: a context contains the value only because a write that replaced
+//! it was shown. A write that may have taken effect and does not say what it covered, such as a blind write without an
+//! answer, may have covered the value: then nothing is checked. A *case* is an edge. Linear in the edges, after
+//! sorting.
 //!
 //! Source: Tarjan, Depth-First Search and Linear Graph Algorithms (1972).
 
@@ -34,7 +36,7 @@ struct Covers<'a> {
     covers: &'a [ValueId],
 }
 
-/// Judges all covers.
+/// Checks the `covers` of all writes in a history.
 pub fn check(history: &History) -> Judgement {
     let mut all: Vec<Covers<'_>> = (0..history.operations.len()).filter_map(|index| covers(history, index)).collect();
     all.sort_by_key(|covers| (covers.key, covers.write));
@@ -225,7 +227,7 @@ mod tests {
     use super::*;
     use crate::history::{Detail, Operation};
 
-    /// Writes of one key: the value and what it covered.
+    /// Builds a history of writes to one key, each given as its value and the values that it covered.
     fn history(writes: &[(&str, &[&str])]) -> History {
         let mut history = History::default();
         for (call, (value, covers)) in (0..).zip(writes) {

@@ -3,11 +3,11 @@
 //! **Promise checked.** After the faults have stopped and repairs are done, the replicas of a key agree on its live
 //! versions (dots and values) and on the digest of the whole record, where one was recorded.
 //!
-//! **How.** The final states of a key are sorted by what they hold; more than one group is a violation that names the
+//! **How.** The final states of a key are sorted by their content; more than one group is a violation that names the
 //! groups, largest first. A *case* is a key with final states of two or more replicas. O(n log n) in the versions.
 //!
-//! A replica without a final state for a key is taken not to own it: a recorder must write an empty state for an owner
-//! that has nothing.
+//! A replica without a final state for a key is assumed not to own the key: a recorder must write an empty state for an
+//! owner that has nothing.
 
 use std::cmp::Reverse;
 

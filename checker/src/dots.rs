@@ -1,12 +1,12 @@
 //! No two versions of a key share a dot.
 //!
-//! **Promise checked.** A dot names one version for ever: whatever replica shows it, whenever, it stands for the same
-//! value (or for a tombstone), and for the same operation. A dot given twice, say after a disk was lost, makes one of
-//! the two writes vanish without a trace in the merge.
+//! **Promise checked.** A dot names one version for ever: at every replica and at every time, the dot stands for the
+//! same value (or for a tombstone), and for the same operation. A dot given twice, say after a disk was lost, makes one
+//! of the two writes vanish without a trace in the merge.
 //!
-//! **How.** A dot is seen in final states, and in what operations say they became ([`crate::history::Detail::dots`]).
-//! All sightings of a key's dots, sorted: neighbours with one dot must have one value, and not two operations: two
-//! deletes are told apart by nothing else. A *case* is a distinct dot. O(n log n) in the sightings.
+//! **How.** Dots are seen in final states, and in the dots that operations report ([`crate::history::Detail::dots`]).
+//! All sightings of a key's dots are sorted. Neighbours with the same dot must have the same value, and must not belong
+//! to two operations: nothing else tells two deletes apart. A *case* is a distinct dot. O(n log n) in the sightings.
 //!
 //! The checker also verifies that a write has no more dots than attempts, where the history says how often the write
 //! was retried ([`crate::history::Detail::attempts`]).
@@ -19,13 +19,13 @@ use crate::history::{History, KeyId, ValueId, WordId};
 /// Somebody showed this dot with this value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sighting {
-    /// The key.
+    /// The key of the version that was seen.
     pub key: KeyId,
-    /// The dot.
+    /// The dot of the version that was seen.
     pub dot: WordId,
     /// The value that the dot stands for; `None` is a tombstone.
     pub value: Option<ValueId>,
-    /// The operation it was given to, as an index into [`History::operations`], if that is known.
+    /// The operation that the dot was given to, as an index into [`History::operations`], if known.
     pub operation: Option<usize>,
 }
 
@@ -64,7 +64,7 @@ pub fn check(history: &History, more: impl IntoIterator<Item = Sighting>) -> Jud
 
 /// Two sightings of one dot that cannot be of one version.
 fn shared(history: &History, same: &[Sighting]) -> Option<Violation> {
-    // What names no operation comes first.
+    // Sightings that name no operation sort first.
     let owned = same.iter().filter(|sighting| sighting.operation.is_some());
     let (first, last) = (same[0], same[same.len() - 1]);
     let [one, other] = if first.value == last.value { [owned.clone().min()?, owned.max()?] } else { [&first, &last] };

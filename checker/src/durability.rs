@@ -1,12 +1,13 @@
-//! What was acknowledged or shown survives, or was replaced.
+//! Durability: a write that was acknowledged or shown survives, or was replaced.
 //!
 //! **Promise checked.** Every acknowledged write, and every write that any read has shown, is at the end still held by
 //! some replica, or was replaced by a write or delete that may have covered it.
 //!
-//! **How.** The values held by any replica at the end are roots, and so is every delete that did not fail. What they
-//! may cover, directly or through others, is excused (see [`siblings`](crate::siblings) for why an unknown write that
-//! left no trace excuses nothing). The rest must be there. A *case* is a write that was acknowledged or shown, on a key
-//! whose end is known. Linear in the operations and in what `covers` lists, after sorting.
+//! **How.** The values held by any replica at the end are roots, and so is every delete that did not fail. The writes
+//! that the roots may cover, directly or through others, are excused (see [`siblings`](crate::siblings) for why an
+//! unknown write that left no trace excuses nothing). All other writes must be there. A *case* is a write that was
+//! acknowledged or shown, on a key whose end is known. Linear in the operations and in what `covers` lists, after
+//! sorting.
 //!
 //! **The end** is what the final states say. If the history has any final states, a key without one is held by nobody.
 //! Without any, the reads called at or after `quiet` (and after every acknowledged change of their key) stand in: give

@@ -1,7 +1,7 @@
 //! The common shape of what the checkers find: evidence as data, and in words.
 //!
-//! A checker answers with a [`Judgement`]: what it found and how much it judged. A run that judged nothing proves
-//! nothing, so look at both numbers.
+//! A checker answers with a [`Judgement`]: the violations that it found and the number of cases that it checked. A run
+//! that checked nothing proves nothing, so look at both numbers.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::history::{Action, History, KeyId, Outcome, Seen, ValueId};
 /// The result of one checker for a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Judgement {
-    /// How many cases were judged; the checker says what a case is.
+    /// The number of cases that were checked. Each checker defines what a case is.
     pub judged: u64,
     /// The cases that broke the promise, in order of key.
     pub violations: Vec<Violation>,
@@ -62,10 +62,11 @@ impl Violation {
 #[derive(Clone, Copy)]
 pub struct Allowances<'a> {
     /// Whether the write with this index may have vanished although it was acknowledged or shown: say yes for `any` and
-    /// `one` writes whose only copy's disk was lost. It is then neither missed nor relied on.
+    /// `one` writes whose only copy's disk was lost. The checkers then neither require that write nor rely on it.
     pub vanished: &'a dyn Fn(usize) -> bool,
-    /// Whether more than one try of the write with this index may have been applied, each as a version of its own. It
-    /// may then be seen again after it was replaced, and what its `covers` says is what it *may* have replaced.
+    /// Whether more than one attempt of the write with this index may have been applied, each as a separate version.
+    /// The write may then be seen again after it was replaced, and its `covers` lists the values that it *may* have
+    /// replaced.
     pub repeated: &'a dyn Fn(usize) -> bool,
 }
 
@@ -118,7 +119,7 @@ impl fmt::Display for OperationText<'_> {
     }
 }
 
-/// A result in words.
+/// Shows the result of a read in words.
 pub(crate) struct SeenText<'a> {
     pub(crate) history: &'a History,
     pub(crate) seen: Option<&'a Seen>,

@@ -1,11 +1,11 @@
 //! Histories as text: one JSON object per line.
 //!
-//! [`read()`] and [`write()`] are inverse up to the order of members. A reader of somebody else's history is lenient in
-//! what it does not need and strict in what it does: members that it does not know are ignored, a known member of
-//! another type is refused, and so is a line that lacks what its operation needs. Nothing is guessed. An error names
-//! the line, the member, what was wanted and what stood there.
+//! [`read()`] and [`write()`] are inverse up to the order of members. The reader is lenient about what it does not need
+//! and strict about what it needs: unknown members are ignored, a known member of another type is refused, and so is a
+//! line that lacks what its operation needs. Nothing is guessed. An error names the line, the member, what was expected
+//! and what was found.
 //!
-//! **Lines.** Blank lines are skipped. What a line is, one member decides:
+//! **Lines.** Blank lines are skipped. One member decides the kind of a line:
 //!
 //! - `header`: what the run was, an object of anything (at most one: two runs have two clocks, their lines do not mix).
 //! - `replica`: what one replica held for one key at the end (any).
@@ -39,9 +39,10 @@
 //! - `update`: true: its client decided on this write by its last read of the key. Optional; where no operation of a
 //!   history says it, any write after an own read may be one.
 //!
-//! A cas by token says as `expect` what was read with the token. A function that the server applies (an increment, an
-//! append) is recorded as the cas it amounted to. `token` is the version that resulted, or was read; numbers joined by
-//! dots can be compared ([`crate::tokens`]). `shown` needs `covers` to be of use ([`crate::causality`]).
+//! A cas by token gives as `expect` the values that were read with the token. A function that the server applies (an
+//! increment, an append) is recorded as the cas that it amounted to. `token` is the version that resulted, or was read;
+//! numbers joined by dots can be compared ([`crate::tokens`]). `shown` is of use only together with `covers`
+//! ([`crate::causality`]).
 //!
 //! **A replica's final state.** `replica`, `key`, `versions` (a list of objects with `dot` and `value`, null for a
 //! tombstone), and `digest` if there is one.

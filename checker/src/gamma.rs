@@ -1,7 +1,7 @@
 //! Gamma: how far from linearizable a key was, as a time.
 //!
 //! **Measure.** Gamma is the least widening of all operations that makes the history of a key linearizable: every call
-//! is moved `gamma / 2` earlier and every return `gamma / 2` later. It is 0 exactly if the history is linearizable.
+//! is moved `gamma / 2` earlier and every return `gamma / 2` later. Gamma is 0 exactly if the history is linearizable.
 //!
 //! **How.** A write with the reads of its value forms a *cluster*; clusters linked by successful cas form a *chain*,
 //! whose operations must follow each other without anything between. Let `f` be a chain's first return and `s` its last
@@ -20,13 +20,13 @@
 //! - Two chains each have an operation called after one of the other returned: `min(s1 - f2, s2 - f1)`, as far as
 //!   positive. (This covers the conflict of two forward zones and of a backward zone within a forward one.)
 //!
-//! Widening adds no conflict, so curing all of them is enough; and pairs suffice, since a longer cycle of "must come
-//! before" contains one of length two. The greatest conflict of pairs is found in O(n log n): in order of `f`, only
+//! Widening adds no conflict, so curing all conflicts is enough; and pairs suffice, since a longer cycle of "must come
+//! before" contains a cycle of length two. The greatest conflict of pairs is found in O(n log n): in order of `f`, only
 //! chains with a greater `s` than all before can matter, and among these `s1 - f2` rises while `s2 - f1` falls.
 //!
-//! **Unknown outcomes.** An unknown write takes part, without a return, only if a read or a known cas needs its value,
-//! directly or through the expectations of unknown cas. A failed cas that says what it saw is a read; one that does not
-//! is left out.
+//! **Unknown outcomes.** An unknown write takes part, without a return, only if a read or a known cas needs the write's
+//! value, directly or through the expectations of unknown cas. A failed cas that says what it saw is a read; any other
+//! failed cas is left out.
 //!
 //! **Not measured**: keys with siblings, with values written twice, or with both deletes and absent
 //! results, where it is not known which write a result names.
@@ -43,7 +43,8 @@ use crate::history::{Action, History, Nanos, Outcome, ValueId};
 pub(crate) enum Score {
     /// Widening by this makes the key's history linearizable, and less does not.
     Widen(Nanos),
-    /// No widening does: a read of what nobody wrote, or successful cas that cannot all have succeeded.
+    /// No widening makes the history linearizable: a read returned a value that nobody wrote, or successful cas cannot
+    /// all have succeeded.
     Never,
     /// This key is not measured.
     Unmeasured,
@@ -82,7 +83,7 @@ struct Register {
     writes: Vec<Write>,
     /// The reads, each with its time and the value that it saw.
     reads: Vec<(Zone, Option<ValueId>)>,
-    /// The values written, and where.
+    /// The index in `writes` of the write of each value.
     places: BTreeMap<Option<ValueId>, usize>,
 }
 
@@ -178,7 +179,7 @@ impl Register {
         }
         let chain = |head| std::iter::successors(Some(head), |place: &usize| next[*place]).collect();
         let chains: Vec<Vec<usize>> = heads.into_iter().map(chain).collect();
-        // Whatever no chain reaches expects its own consequences.
+        // A cas that no chain reaches is part of a cycle: it expects a value that follows from its own.
         (chains.iter().map(Vec::len).sum::<usize>() == self.writes.len()).then_some(chains)
     }
 }

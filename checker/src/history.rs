@@ -1,4 +1,4 @@
-//! What was done and what was seen: the operations of a run, on one clock.
+//! A history: the operations of a run and their results, on one clock.
 //!
 //! **Shape.** Names (keys, values, nodes, levels) are interned: an [`Operation`] holds small numbers, and [`Names`]
 //! gives the text back. A million operations then take tens of megabytes, and comparing two values is comparing two
@@ -7,8 +7,9 @@
 //! **Time.** Every `call` and `end` is a nanosecond of the recorder's one monotonic clock. Two operations whose ends
 //! touch (`a.end == b.call`) are concurrent: only `a.end < b.call` orders them.
 //!
-//! **Outcome.** `Ok`: it took effect. `Fail`: it certainly did not and never will. `Unknown`: it may have, may yet, or
-//! never will; such an operation has no `end`. A failed cas that says what it observed is a successful read of that.
+//! **Outcome.** `Ok`: the operation took effect. `Fail`: it certainly did not and never will. `Unknown`: it may have,
+//! may yet, or never will; such an operation has no `end`. A failed cas that says what it observed is a successful read
+//! of the observed values.
 
 mod table;
 
@@ -45,7 +46,7 @@ pub enum Seen {
 }
 
 impl Seen {
-    /// A result of these values, in any order.
+    /// Builds a result from `values`, which may be in any order.
     pub fn of(mut values: Vec<ValueId>) -> Self {
         values.sort_unstable();
         values.dedup();
@@ -82,13 +83,14 @@ impl From<Option<ValueId>> for Seen {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[expect(missing_docs, reason = "the variants say what their fields are")]
 pub enum Action {
-    /// Returned `seen`; `None` when it returned nothing (outcome `Fail` or `Unknown`).
+    /// A read that returned `seen`; `None` when it returned nothing (outcome `Fail` or `Unknown`).
     Read { seen: Option<Seen> },
-    /// Put a value.
+    /// A write that put `value`.
     Write { value: ValueId },
-    /// Made the key absent.
+    /// A delete that made the key absent.
     Delete,
-    /// Put a value in place of all that was live, if that was `expect`. `observed`: what it found, if it says so.
+    /// A compare-and-set that put `value` in place of all live values, if those were `expect`. `observed` is what the
+    /// cas found, if it says so.
     Cas { expect: Seen, value: ValueId, observed: Option<Seen> },
 }
 
@@ -101,7 +103,7 @@ impl Action {
         }
     }
 
-    /// Whether it expected or found siblings, which no register has.
+    /// Returns whether the operation expected or found siblings, which no register has.
     pub fn has_siblings(&self) -> bool {
         let is_many = |seen: &Seen| matches!(seen, Seen::Many(_));
         match self {
@@ -154,8 +156,8 @@ pub struct Detail {
     /// The values that the context of this write covered, a blind one's effective context included; `None` when not
     /// said.
     pub covers: Option<Box<[ValueId]>>,
-    /// The values that the answer had shown whose context this write was made with, ascending; empty if it was to
-    /// replace nothing; `None` for a blind write, and when not said.
+    /// The values shown by the answer whose context this write carried, ascending. Empty if the write was to replace
+    /// nothing; `None` for a blind write, and when the history does not say.
     pub shown: Option<Box<[ValueId]>>,
     /// Whether this write was made with a context, so that it is not blind. `shown` implies a context.
     pub context: bool,
@@ -163,15 +165,15 @@ pub struct Detail {
     pub dots: Box<[WordId]>,
     /// Whether the client based this write on its last read of the key: a read-modify-write.
     pub update: bool,
-    /// How often it was sent again when an earlier sending might have taken effect; `None` when not said. Above 0 it
-    /// may have taken effect twice.
+    /// How often the operation was retried when an earlier attempt might have taken effect; `None` when the history
+    /// does not say. Above 0 the operation may have taken effect twice.
     pub attempts: Option<u32>,
     /// The time at which the operation was due to begin, if its sender may have been late. This is at or before the
     /// call.
     pub due: Option<Nanos>,
     /// The client's name for the operation.
     pub op_id: Option<WordId>,
-    /// The coordinator.
+    /// The node that coordinated the operation.
     pub node: Option<WordId>,
     /// The replicas asked.
     pub asked: Box<[WordId]>,
@@ -179,8 +181,8 @@ pub struct Detail {
     pub stale: Box<[WordId]>,
     /// The version that resulted, or that was read.
     pub token: Option<WordId>,
-    /// A failed cas says nothing about the value: it was refused before anybody looked (unavailable, overloaded), or it
-    /// was by token and only the version had changed.
+    /// Whether a failed cas says nothing about the value: the cas was refused before the value was read (unavailable,
+    /// overloaded), or it was by token and only the version had changed.
     pub refused: bool,
 }
 
@@ -217,9 +219,9 @@ pub struct FinalVersion {
 /// The state of one key at one replica at the end of the run.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FinalState {
-    /// The replica.
+    /// The replica that holds this state.
     pub replica: WordId,
-    /// The key.
+    /// The key that this state belongs to.
     pub key: KeyId,
     /// The live versions.
     pub versions: Vec<FinalVersion>,
@@ -227,7 +229,7 @@ pub struct FinalState {
     pub digest: Option<WordId>,
 }
 
-/// A whole run.
+/// The history of a whole run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// The facts that the header gives about the run (seed, levels, faults, cluster), as the JSON of each member.
@@ -240,7 +242,7 @@ pub struct History {
     pub names: Names,
 }
 
-/// The text behind the numbers.
+/// The table of interned names: the text of each key, value and word id.
 #[derive(Clone, Debug, Default)]
 pub struct Names {
     keys: Table,
@@ -249,12 +251,12 @@ pub struct Names {
 }
 
 impl Names {
-    /// The number of a key.
+    /// Returns the id of a key, interning the text if it is new.
     pub fn key(&mut self, text: &str) -> KeyId {
         KeyId(self.keys.intern(text))
     }
 
-    /// The number of a value.
+    /// Returns the id of a value, interning the text if it is new.
     pub fn value(&mut self, text: &str) -> ValueId {
         ValueId(self.values.intern(text))
     }
@@ -274,17 +276,17 @@ impl Names {
         self.values.text(value.0)
     }
 
-    /// Another name's text.
+    /// Returns the text of a name that is neither a key nor a value, such as a node or a level.
     pub fn word_text(&self, word: WordId) -> &str {
         self.words.text(word.0)
     }
 
-    /// How many keys have been named; key numbers are below it.
+    /// Returns the number of keys that have been named. Every key id is below this number.
     pub fn key_count(&self) -> usize {
         self.keys.len()
     }
 
-    /// How many values have been named; value numbers are below it.
+    /// Returns the number of values that have been named. Every value id is below this number.
     pub fn value_count(&self) -> usize {
         self.values.len()
     }

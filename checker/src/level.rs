@@ -1,7 +1,7 @@
 //! What an operation's level promises.
 //!
-//! A level is a text of the history. What follows a `+` (`quorum+session`) adds promises of other kinds:
-//! [`split_session`] takes it off. A level that is not ours counts no copies and promises nothing.
+//! A level is a text in the history. A suffix after `+` (`quorum+session`) adds promises of other kinds:
+//! [`split_session`] removes the suffix. A level that Quorate does not have counts no copies and promises nothing.
 
 use crate::history::{Action, History, Nanos, Operation};
 
@@ -12,7 +12,8 @@ pub enum Promise {
     Weak,
     /// `quorum`, `each_quorum`, `all`: an acknowledged write is at a majority of the owners.
     Strict,
-    /// `linearizable`, and an operation without level: a history that names none is judged by its whole.
+    /// `linearizable`, and an operation without a level: a history that names no levels is checked for linearizability
+    /// as a whole.
     Linearizable,
 }
 
@@ -57,9 +58,9 @@ pub fn split_session(level: &str) -> (&str, bool) {
     level.strip_suffix("+session").map_or((level, false), |level| (level, true))
 }
 
-/// Home replicas that a level, without `+session`, counts for an access, of `replicas` in all; `None` if the level is
-/// not ours, or impossible with so many. A hint counts at `any`, and answers no read: such a write is at no home
-/// replica for certain.
+/// Returns how many of the `replicas` home replicas a level, without `+session`, counts for an access. Returns `None`
+/// if Quorate has no such level, or the level is impossible with that many replicas. A hint counts at `any`, and
+/// answers no read, so a write at `any` is not certain to be at any home replica.
 pub fn copies(level: &str, access: Access, replicas: u8) -> Option<u8> {
     let copies = match counted_as(level, access) {
         "any" => return None,
@@ -88,7 +89,7 @@ pub(crate) fn counted_as(level: &str, access: Access) -> &str {
     }
 }
 
-/// The T of `within:T`.
+/// Returns the staleness bound T of the level `within:T`.
 #[must_use]
 pub fn bound(level: &str) -> Option<Nanos> {
     let time = level.strip_prefix("within:")?;
@@ -101,8 +102,8 @@ pub fn region(level: &str) -> Option<&str> {
     level.strip_prefix("local_quorum@")
 }
 
-/// Whether a level, without `+session`, is an explicit count (`r2w1`): what it promises depends on the number of home
-/// replicas.
+/// Returns whether a level, without `+session`, is an explicit count (`r2w1`). The promise of a count depends on the
+/// number of home replicas.
 pub fn is_count(level: &str) -> bool {
     counts(level).is_some()
 }

@@ -1,4 +1,4 @@
-//! Judges what a store did, from the outside: histories in, verdicts with evidence out.
+//! Checks what a store did, from the outside: histories in, verdicts with evidence out.
 //!
 //! Nothing here knows the store that made a history. Read [`history`] first: what an operation is and what its outcome
 //! means.

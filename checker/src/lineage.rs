@@ -1,8 +1,8 @@
-//! What may have replaced what, on one key: the knowledge that the checkers share.
+//! The lineage of one key: which writes may have replaced which. The checkers share this knowledge.
 //!
 //! **Promise.** [`Lineage::excused`] says yes whenever a correct store could have given a read's result without a
-//! certain write in it. So "no" is proof that something newer was missed, and all checkers built on it raise no false
-//! alarm.
+//! certain write in the result. So "no" is proof that something newer was missed, and no checker built on `excused`
+//! raises a false alarm.
 //!
 //! **Models.** How much can be proved depends on what the history says:
 //!
@@ -52,11 +52,11 @@ pub(crate) enum Model {
 pub(crate) struct Node {
     pub(crate) op: usize,
     pub(crate) call: Nanos,
-    /// [`NEVER`] if unknown.
+    /// The time at which the write returned, or [`NEVER`] if its outcome is unknown.
     pub(crate) end: Nanos,
-    /// `None` for a delete.
+    /// The value written, or `None` for a delete.
     pub(crate) value: Option<ValueId>,
-    /// Whether its outcome is `Ok`.
+    /// Whether the write's outcome is `Ok`.
     pub(crate) acked: bool,
     /// Whether other operations wrote the same value.
     pub(crate) twin: bool,
@@ -68,7 +68,7 @@ pub(crate) struct Reading {
     pub(crate) op: usize,
     pub(crate) call: Nanos,
     pub(crate) end: Nanos,
-    /// Whether the result names a value whose write is not known: it then proves nothing.
+    /// Whether the result names a value whose write is not known. The read then proves nothing.
     pub(crate) opaque: bool,
     shown: Range<usize>,
 }
@@ -79,7 +79,7 @@ pub(crate) enum Writer {
     Node(u32),
     /// Only operations that certainly failed wrote the value. This is the first of them.
     Failed(usize),
-    /// Several operations.
+    /// Several operations wrote the value.
     Many,
     /// No operation wrote the value.
     Nobody,
@@ -96,7 +96,7 @@ pub(crate) struct Lineage {
     shown: Vec<u32>,
     covers: Ragged,
     writers: Vec<(ValueId, Writer)>,
-    /// Per node, in the model `Listed`: when the first delete was called that may have removed it.
+    /// For each node, in the model `Listed`: the call time of the first delete that may have removed the node's value.
     removed: Vec<Nanos>,
     /// The `(call, end)` times of the deletes, ordered by call time. `end` is the latest end so far.
     removals: Vec<(Nanos, Nanos)>,
@@ -200,7 +200,7 @@ impl Lineage {
         }
     }
 
-    /// Whether a correct store could have given this result without `node`'s value in it.
+    /// Returns whether a correct store could have given the result of `read` without the value of `node`.
     pub(crate) fn excused(&self, walker: &mut Walker, read: &Reading, node: u32) -> bool {
         let shown = self.shown(read);
         if read.opaque || shown.binary_search(&node).is_ok() || self.node(node).twin {
@@ -253,7 +253,7 @@ impl Lineage {
         self.writes.iter().map(|node| Some(node.call) <= horizon).collect()
     }
 
-    /// Visits what the roots cover, directly or through others; `enter` says whether to go on below a write.
+    /// Visits the writes that the roots cover, directly or through others. `enter` says whether to go on below a write.
     pub(crate) fn descend(&self, roots: impl Iterator<Item = u32>, mut enter: impl FnMut(u32) -> bool) {
         let mut stack: Vec<u32> = roots.collect();
         while let Some(node) = stack.pop() {

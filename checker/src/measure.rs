@@ -1,8 +1,8 @@
-//! All that is to be said of a run at one level, as data: what `report.json` holds.
+//! The measurements of a run at one level, as data: the content of `report.json`.
 //!
 //! **Promise.** Every number comes from the history, or is an argument in [`Subject`] because no history shows it
-//! (faults, delays, messages). Nothing is judged here that the other checkers do not judge: this module asks them, and
-//! puts their answers into one form. `docs/lab/report-format.md` describes it.
+//! (faults, delays, messages). This module checks nothing itself: it asks the other checkers, and puts their answers
+//! into one form. `docs/lab/report-format.md` describes that form.
 //!
 //! - *Measured* are the operations that were due in the window: not the loading of the keys, nor the last reads. The
 //!   checkers see them all, for a read may show what was loaded.
@@ -11,7 +11,7 @@
 //! - *A run that did not do what it was to* (a fault that never took effect, too few operations acknowledged) is
 //!   invalid, and says why.
 //!
-//! **Not here**: how to run anything, and how to draw it.
+//! **Not here**: how to run anything, and how to draw the results.
 
 mod excerpt;
 mod freshness;
@@ -85,7 +85,7 @@ impl fmt::Display for LevelName {
 /// The facts about a run that its history does not record.
 #[derive(Clone, Debug)]
 pub struct Subject {
-    /// The level.
+    /// The level that is measured.
     pub level: LevelName,
     /// The measured interval, on the history's clock. Its end is not before its beginning.
     pub window: Window,
@@ -95,7 +95,7 @@ pub struct Subject {
     pub faults: Vec<Fault>,
     /// The regions, if the cluster has any.
     pub regions: Vec<Site>,
-    /// Delays, for the prediction.
+    /// The message delays on which the prediction is based.
     pub delays: Delays,
     /// Seed of the prediction.
     pub seed: u64,
@@ -107,7 +107,7 @@ pub struct Subject {
     pub ok_min: u64,
     /// Further reasons why the run is invalid, as sentences.
     pub invalid: Vec<String>,
-    /// How much is tried for keys that need a search to be held to linearizability where it was not promised.
+    /// The search limits for checking keys for linearizability at levels that did not promise it.
     pub limits: Limits,
 }
 
@@ -143,7 +143,7 @@ impl<'a> Measured<'a> {
 /// Measures a history.
 ///
 /// # Panics
-/// If the subject's window or replicas are not in their bounds.
+/// The subject's window or number of replicas is out of bounds.
 pub fn measure(history: &History, subject: &Subject) -> Level {
     let Subject { level, window, replicas, .. } = subject;
     assert!(window.begin_ns <= window.end_ns, "a window ends after it begins");

@@ -1,4 +1,4 @@
-//! Exactly once: what was acknowledged is there one time, what failed is not there at all.
+//! Exactly once: an acknowledged operation has taken effect one time, and a failed operation not at all.
 //!
 //! Three questions, each about a workload that makes the answer easy:
 //!
@@ -17,18 +17,19 @@ use crate::history::{Action, History, KeyId, Operation, Outcome, ValueId, WordId
 use crate::level::Promise;
 use crate::lineage::{Lineage, Writer};
 
-/// Judges a counter: a key changed by cas alone, from absent (which counts as 0), whose values are decimal numbers.
-/// `end` is what it held at the end, `None` for absent. A *case* is a cas that did not fail. Blind writes and deletes
-/// are not looked at.
+/// Checks a counter: a key changed by cas alone, from absent (which counts as 0), whose values are decimal numbers.
+/// `end` is the key's value at the end, `None` for absent. A *case* is a cas that did not fail. Blind writes and
+/// deletes are ignored.
 pub fn counter(history: &History, key: KeyId, end: Option<ValueId>) -> Judgement {
     let of_key = history.operations.iter().filter(|operation| operation.key == key);
     let steps: Vec<Step> = of_key.filter_map(|operation| Step::of(history, operation)).collect();
     ended(history, key, &steps, end)
 }
 
-/// Judges every key that is a counter ([`counter`]) and whose end is known. A key is one if all that may have changed
-/// it are cas at `linearizable` from number to number. Its end is what all its final states hold; without any, what was
-/// read at `linearizable` by the last read that was called after every acknowledged increment had returned.
+/// Checks every key that is a counter ([`counter`]) and whose final value is known. A key is a counter if all
+/// operations that may have changed it are cas at `linearizable` from number to number. The final value is the one that
+/// all the key's final states hold; without final states, it is the result of the last read at `linearizable` that was
+/// called after every acknowledged increment had returned.
 pub fn counters(history: &History) -> Judgement {
     let mut judgement = Judgement::default();
     if !history.operations.iter().any(|operation| Step::of(history, operation).is_some()) {
@@ -111,8 +112,9 @@ fn ended(history: &History, key: KeyId, steps: &[Step], end: Option<ValueId>) ->
     Judgement { judged: steps.len() as u64, violations: violation.into_iter().collect() }
 }
 
-/// Judges a set. `element` says what the operation with this index added, if it added anything to this set; no two
-/// operations may add the same. `end` is what the set held at the end, once per occurrence. A *case* is an addition.
+/// Checks a set. `element` returns the element that the operation with a given index added to this set, if any; no two
+/// operations may add the same element. `end` lists the set's elements at the end, once per occurrence. A *case* is an
+/// addition.
 pub fn set<'a>(
     history: &'a History,
     key: KeyId,
@@ -143,8 +145,8 @@ pub fn set<'a>(
     judgement
 }
 
-/// Judges the final states: no value is there as two live versions. `exempt` says which writes may be, having been
-/// tried twice. A *case* is a live value of a final state.
+/// Checks that no final state has one value as two live versions. `exempt` selects the writes that may be there twice,
+/// because they were tried twice. A *case* is a live value of a final state.
 pub fn twins(history: &History, exempt: &dyn Fn(usize) -> bool) -> Judgement {
     let mut judgement = Judgement::default();
     ByKey::new(history).for_each(|key| {

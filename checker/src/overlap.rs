@@ -1,9 +1,10 @@
 //! Where reads and writes must meet: X + Y > N, and reads that never go back.
 //!
 //! **Promise checked.** A read that asks Y replicas, begun after a write was acknowledged by X of the N, shows that
-//! write, or one that replaced it, or both as siblings, whenever X + Y > N. And among levels that promise monotonic
-//! reads across clients, a read begun after another returned shows all that the other showed, or what replaced it.
-//! Such a read also shows every linearizable write that was acknowledged before it, and none that one has replaced.
+//! write, or a write that replaced it, or both as siblings, whenever X + Y > N. And among levels that promise monotonic
+//! reads across clients, a read begun after another returned shows every value that the other showed, or a value that
+//! replaced it. Such a read also shows every linearizable write that was acknowledged before the read, and no value
+//! that one of those writes has replaced.
 //!
 //! **Rules.** Upon the end of a write acknowledged by X: later reads that meet X *owe* it. Upon the end of a monotonic
 //! read: later monotonic reads owe every value that it showed. What a write covered (directly or through others) is
@@ -12,8 +13,8 @@
 //!   excused, that is: no value in the result and no delete called before the read ended may cover it (`lineage`).
 //! - *ShowsReplaced* (or *WentBack*): the result has a value that was replaced.
 //!
-//! Why: of the replicas asked, one has the write in its context. Merged results show every version of that context that
-//! is not covered, and none that is.
+//! Why: one of the replicas asked has the write in its context. Merged results show every version of that context that
+//! is not covered, and no version that is covered.
 //!
 //! At most one violation of each kind is reported per read, for the newest write. A *case* is a read that could owe
 //! something. Every debt has one bit for each least number of copies, so that weak and strong levels can be mixed on
@@ -22,8 +23,8 @@
 //! **Complexity.** O(n log n), plus for each read the unreplaced writes (few, where siblings get merged) and the writes
 //! in flight.
 //!
-//! **Without `covers`** a read misses a write only if all that it shows, and every delete, returned before that write
-//! was called.
+//! **Without `covers`** a read misses a write only if the writes of all values that the read shows, and every delete,
+//! returned before the missed write was called.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -44,8 +45,8 @@ pub struct Promise {
     pub chosen: bool,
 }
 
-/// Judges every read against the writes and reads that it had to meet. `replicas` is N (at most 62); `promise` says
-/// what the operation with this index promises.
+/// Checks every read against the writes and reads that its quorum had to overlap. `replicas` is N (at most 62);
+/// `promise` says what the operation with a given index promises.
 ///
 /// # Panics
 /// If `replicas` is above 62, or a promise has more copies than that.
@@ -78,7 +79,8 @@ pub(crate) fn check_within(
 
 const COPIES_MAX: u32 = 62;
 
-/// A set of debts: bit `i` is owed by reads that meet any `i + 1` copies, the last two by monotonic reads.
+/// The set of reads that must see a write, as bits: bit `i` stands for reads that overlap any `i + 1` copies, the last
+/// two bits for monotonic reads.
 type Debts = u64;
 
 const CHOSEN: Debts = 1 << 62;
@@ -95,7 +97,7 @@ fn debts(promise: Promise, replicas: u32) -> Debts {
     met | if promise.monotonic { MONOTONIC | CHOSEN } else { 0 } | if promise.chosen { CHOSEN } else { 0 }
 }
 
-/// Something became owed: a write was acknowledged, or a read showed values.
+/// The reason why later reads must see a value: a write was acknowledged, or a read showed values.
 enum Cause {
     Acknowledged { node: u32, debts: Debts },
     Shown { read: usize },

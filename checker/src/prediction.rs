@@ -1,8 +1,8 @@
-//! How likely a read is to show the last write, as the delays of messages alone would have it.
+//! Predicts how likely a read is to show the last write, from the delays of messages alone.
 //!
-//! **Model** (PBS, the four delays called WARS). A write goes to all N home replicas and is acknowledged once W of them
-//! have answered. A read begins a time `t` after that acknowledgement and asks R replicas. It is fresh if the request
-//! reached one of them after the write had.
+//! **Model** (PBS, the four delays called WARS). A write goes to all N home replicas and is acknowledged once W
+//! replicas have answered. A read begins a time `t` after that acknowledgement and asks R replicas. The read is fresh
+//! if its request reached one of the R replicas after the write had.
 //!
 //! ```text
 //!                     commit      + t
@@ -48,7 +48,7 @@ use crate::history::Nanos;
 /// Trials that give a curve no eye can tell from the true one.
 pub(crate) const TRIALS: u32 = 100_000;
 
-/// How many replicas take part.
+/// The quorum sizes: how many replicas a key has, and how many a read and a write wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Quorums {
     /// Home replicas (N).
@@ -73,7 +73,7 @@ pub struct Delays {
     pub reply: Vec<Nanos>,
 }
 
-/// A predicted curve.
+/// A predicted curve of P(fresh | t).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Prediction {
     /// For each trial, the least time after the acknowledgement at which a read is fresh. Ascending, and not empty.
@@ -138,7 +138,7 @@ impl Trial {
             let read = if replica == reader {
                 0
             } else {
-                // Each set of others is as likely: take one with the share of those still wanted among those left.
+                // Every set of other replicas is equally likely: a replica is taken with the probability wanted / left.
                 let is_asked = self.draws.below(left) < wanted;
                 left -= 1;
                 if !is_asked {

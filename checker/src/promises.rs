@@ -51,19 +51,20 @@ const REPLACEMENT_VERSION_MIN: u64 = 20;
 /// The facts in a history's header that a checker cannot find out itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
-    /// Home replicas of each key; `None` if nobody says it.
+    /// The number of home replicas of each key; `None` if unknown.
     pub replicas: Option<u8>,
     /// The time from which all faults were healed and all repairs done.
     pub quiet: Option<Nanos>,
     /// Writes of which every copy went with a lost disk or memory, as positions in the history.
     pub vanished: BTreeSet<usize>,
-    /// Disks that were lost. A write that was acknowledged by more copies did not vanish, whatever is said.
+    /// The number of disks that were lost. A write that was acknowledged by more copies cannot have vanished, whatever
+    /// `vanished` says.
     pub disks_lost: u32,
-    /// Writes that may have been applied more than once, as positions; `None` if nobody says it.
+    /// The positions of the writes that may have been applied more than once; `None` if unknown.
     pub repeated: Option<BTreeSet<usize>>,
     /// Keys whose writes below `quorum` are acknowledged before they are synced.
     pub unsynced: BTreeSet<String>,
-    /// The lowest cluster version during the history; the newest if nobody says it.
+    /// The lowest cluster version during the history. If it is not given, the newest version is assumed.
     pub cluster_version: Option<u64>,
     /// The time from which every node worked at cluster version 20 or later. It matters only if `cluster_version` is
     /// lower.
@@ -72,7 +73,7 @@ pub struct Facts {
     pub forgotten_retries: BTreeSet<usize>,
     /// The names of the violations that the recorder found and that no history shows.
     pub beyond: Vec<String>,
-    /// Versions that no operation of the history became. No header has them.
+    /// Sightings of versions that no operation of the history reports as its own. No header lists these versions.
     pub sightings: Vec<Sighting>,
 }
 
@@ -146,7 +147,7 @@ impl Facts {
         members.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
 
-    /// Calls `judge` with what may have vanished and what may have been applied twice.
+    /// Calls `judge` with the allowances: which writes may have vanished, and which may have been applied twice.
     pub fn allowing<T>(&self, history: &History, judge: impl FnOnce(&Allowances<'_>) -> T) -> T {
         // A level that promised more copies than disks were lost is not excused.
         let may_vanish = |at: &&usize| {
@@ -204,9 +205,9 @@ impl Facts {
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Judged {
-    /// The check.
+    /// The name of the check.
     pub name: &'static str,
-    /// How many cases were judged; the check says what a case is.
+    /// The number of cases that were checked. Each check defines what a case is.
     pub judged: u64,
     /// The violations of the promise.
     pub violations: Vec<Violation>,
@@ -218,7 +219,7 @@ impl Judged {
     }
 }
 
-/// Judges what levels promise besides linearizability: the checks that apply, in order.
+/// Checks what levels promise besides linearizability. Returns the results of the checks that apply, in order.
 pub fn judge(history: &History, facts: &Facts) -> Vec<Judged> {
     let mut checks = Vec::new();
     let weak = history.operations.iter().any(|operation| Promise::of(history, operation) != Promise::Linearizable);
@@ -259,7 +260,7 @@ pub fn judge(history: &History, facts: &Facts) -> Vec<Judged> {
     checks
 }
 
-/// A check of what only some histories say.
+/// Returns the result of a check that needs facts which only some histories record, or `None` if the check had no case.
 fn where_said(name: &'static str, judgement: Judgement) -> Option<Judged> {
     (judgement.judged > 0).then(|| Judged::new(name, judgement))
 }

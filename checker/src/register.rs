@@ -1,8 +1,8 @@
 //! Linearizability of read, write, delete and cas on one key: exact, in O(n log n), when values are unique.
 //!
 //! **Promise.** Where every value is written once and every absence can be attributed, the answer is exact, in both
-//! directions. Where not, [`Exact::Search`] says so and nothing is guessed: a violation is only reported if it holds
-//! whatever the open question's answer, a pass only with an explanation in hand.
+//! directions. Otherwise [`Exact::Search`] says so and nothing is guessed: a violation is reported only if it holds
+//! however the open question is answered, and a pass only with an explanation in hand.
 //!
 //! **How.** A value names its write, so every read and every cas says what it follows. All operations of a value form a
 //! *cluster*, all clusters linked by cas form a *chain*, and in every order that explains the answers a chain stands in
@@ -26,9 +26,10 @@
 //!  broken:  two forward zones overlap, or a backward zone lies inside a forward one
 //! ```
 //!
-//! **Failed cas.** One that says what it observed is a read of that; and if nobody can have written its expectation
-//! a second time, it must not have observed just that. One that does not say is no constraint for
-//! steps 1 to 4, and if it might be one after all ([`facts`]) the search decides. One that was *refused* says nothing.
+//! **Failed cas.** A failed cas that says what it observed is a read of that value; and if nobody can have written the
+//! expected value a second time, the cas must not have observed exactly the expected value. A failed cas that does not
+//! say is no constraint for steps 1 to 4, and if it might be a constraint after all ([`facts`]) the search decides. A
+//! cas that was *refused* says nothing.
 //!
 //! **Fall back to the search:** a value is written twice; an absence could be one of several and the attribution tried
 //! does not explain everything; a failed cas without observation matters. A read of siblings makes the key no register
@@ -58,7 +59,7 @@ pub(crate) enum Exact {
         rule: Rule,
         since: Vec<usize>,
     },
-    /// Undecided here; the search decides.
+    /// The exact check cannot decide the key, so the search decides.
     Search,
     /// A read returned siblings.
     NotARegister,
@@ -77,7 +78,7 @@ impl<'a> Checker<'a> {
         Self { history, writers: Writers::new(history.names.value_count()), facts: Facts::default() }
     }
 
-    /// Judges one key's operations, given by their positions in the history.
+    /// Checks one key's operations, given by their positions in the history.
     pub(crate) fn judge(&mut self, operations: &[u32]) -> Exact {
         if !self.facts.collect(self.history, operations) {
             return Exact::NotARegister;

@@ -1,9 +1,10 @@
-//! Replacement: a write replaces what was acknowledged before it. Without concurrency, the store is a map.
+//! Replacement: a write replaces the writes that were acknowledged before it was called. Without concurrency, the store
+//! is a map.
 //!
 //! Only values and times are judged, never dots or `covers`. So the check does not depend on how a store works.
 //!
-//! **Classes.** The promise holds among `quorum`, `each_quorum`, `all` and `linearizable`. For each region it also
-//! holds among its `local_quorum`, `each_quorum` and `all`.
+//! **Classes.** The promise holds among `quorum`, `each_quorum`, `all` and `linearizable`. For each region the promise
+//! also holds among that region's `local_quorum`, `each_quorum` and `all`.
 //!
 //! **Rules**, within a class:
 //! - *Upon the return of a blind or linearizable write*: the initial absence is *dead*, and so is every write that was
@@ -29,7 +30,7 @@ use crate::history::{Action, History, Nanos, Operation, Outcome, Seen, ValueId};
 use crate::level::{Access, Promise, region, split_session};
 use crate::promises::Facts;
 
-/// Judges every read and cas in each of its classes. Each is counted and reported at most once.
+/// Checks every read and cas in each of its classes. Each operation is counted and reported at most once.
 pub fn check(history: &History, facts: &Facts, allow: &Allowances<'_>) -> Judgement {
     let rules = Rules { history, facts, allow };
     let mut judgement = Judgement::default();
@@ -84,7 +85,7 @@ impl Rules<'_> {
         Promise::of(self.history, write) != Promise::Linearizable && (was_sent_again || (self.allow.repeated)(index))
     }
 
-    /// Whether a write is held to the promise, if its level is.
+    /// Returns whether a write is held to the promise, provided that the write's level is.
     fn binds(self, index: usize) -> bool {
         let write = &self.history.operations[index];
         write.outcome == Outcome::Ok
@@ -116,9 +117,9 @@ impl Death {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Lifetime {
     death: Death,
-    /// `None` is the initial absence.
+    /// The index of the write, or `None` for the initial absence.
     write: Option<usize>,
-    /// `None` is absence.
+    /// The value written, or `None` for absence.
     value: Option<ValueId>,
 }
 
@@ -134,7 +135,7 @@ struct Lifetimes {
 impl Lifetimes {
     fn new(key: &KeyHistory<'_>, class: Class<'_>, rules: Rules<'_>) -> Self {
         let binds = |index: usize| class.has(key.history, &key.history.operations[index]) && rules.binds(index);
-        // At each call of a write that replaces all: the first return of such a write from there on.
+        // For each call of a write that replaces all values: the first return of any such write from there on.
         let mut replacing: Vec<(Nanos, Death)> = writes(key)
             .filter(|(index, write)| binds(*index) && replaces_all(key.history, write))
             .map(|(index, write)| (write.call, Death::At(end(write), index)))
@@ -190,7 +191,7 @@ impl Lifetimes {
         })
     }
 
-    /// A cas that failed needs a write of something else than it expected.
+    /// Checks a failed cas, which needs a write of something other than the cas expected.
     fn judge_conflict(&self, history: &History, index: usize) -> Option<Violation> {
         let cas = &history.operations[index];
         let (only, other) = latest(&self.longest, end(cas))?;
@@ -205,7 +206,8 @@ impl Lifetimes {
 fn deaths_by_context(key: &KeyHistory<'_>, class: Class<'_>, rules: Rules<'_>) -> BTreeMap<usize, Death> {
     let history = key.history;
     let mut writers = sole_writers(key);
-    // An early or weak read of a retried write may show an earlier attempt. Its context does not cover the last one.
+    // An early or weak read of a retried write may show an earlier attempt. The read's context does not cover the last
+    // attempt.
     for (_, read) in key.operations() {
         for value in found(read).map_or(&[][..], Seen::values) {
             let is_final = |write: usize| class.has(history, read) && end(&history.operations[write]) < read.call;
@@ -263,7 +265,7 @@ fn rejected(operation: &Operation) -> Option<&Seen> {
     (operation.outcome == Outcome::Fail && !is_refused).then_some(expect)
 }
 
-/// An operation's level, and whether it belongs to a session.
+/// Returns an operation's level, and whether the operation belongs to a session.
 fn level<'a>(history: &'a History, operation: &Operation) -> (&'a str, bool) {
     split_session(operation.level.map_or("linearizable", |level| history.names.word_text(level)))
 }

@@ -13,9 +13,9 @@
 //!   placed     ^ some placed |  none can be placed before something left of the line is
 //! ```
 //!
-//! A configuration is therefore small, however long the history: `lo`, the few that are placed behind it, the optional
-//! ones that are placed, and the state. Time and memory grow with the length of the history and exponentially with the
-//! number of operations that are in flight at once.
+//! A configuration is therefore small, however long the history: `lo`, the few tasks that are placed behind `lo`, the
+//! optional tasks that are placed, and the state. Time and memory grow with the length of the history and exponentially
+//! with the number of operations that are in flight at once.
 //!
 //! Some rules keep it from trying what cannot succeed, or what was tried already:
 //! - An observation (an operation that leaves the state as it is) is placed at once wherever it fits: whatever can
@@ -53,10 +53,10 @@ pub trait Specification {
     /// A property of a state that one operation may need, and another may provide.
     type Trait: Ord;
 
-    /// The state before everything.
+    /// Returns the initial state, before any operation.
     fn initial(&self) -> Self::State;
 
-    /// The state after `operation`, or `None` if it cannot have answered so in `state`.
+    /// Returns the state after `operation`, or `None` if the operation cannot have given its answer in `state`.
     fn apply(&self, state: &Self::State, operation: &Self::Operation) -> Option<Self::State>;
 
     /// Returns whether the operation leaves every state unchanged.
@@ -81,16 +81,16 @@ pub trait Specification {
         None
     }
 
-    /// Whether `other` may have answered as it did only because `missing` took effect. A history that is linearizable
-    /// must stay so without any set of operations that none of the others notices; for observations that holds by
-    /// itself.
+    /// Returns whether `other` may have given its answer only because `missing` took effect. A linearizable history
+    /// must stay linearizable without any set of operations that none of the others notices; for observations that
+    /// holds by itself.
     fn notices(&self, other: &Self::Operation, missing: &Self::Operation) -> bool {
         let _ = other;
         !self.observes(missing)
     }
 }
 
-/// An operation in time.
+/// An operation with the times of its call and its end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Task<O> {
     /// The operation.
@@ -100,16 +100,18 @@ pub struct Task<O> {
     /// The latest time at which the operation can have taken effect. With `None`, it may take effect at any time after
     /// the call, or never.
     pub end: Option<Nanos>,
-    /// Real time does not order it against others that say so too.
+    /// Whether real time does not order this task against other tasks that are `unordered` too.
     pub unordered: bool,
 }
 
-/// How much may be tried.
+/// The limits of a search.
 #[expect(missing_debug_implementations, reason = "it holds the caller's closure")]
 pub struct Budget<'a> {
-    /// Configurations that may still be visited. Each costs some hundred bytes while its history is searched.
+    /// The number of configurations that may still be visited. Each costs some hundred bytes while its history is
+    /// searched.
     pub states: u64,
-    /// Asked from time to time; false ends the search. The checker reads no clock, its caller may.
+    /// A callback that the search calls from time to time; false ends the search. The checker reads no clock, but its
+    /// caller may.
     pub keep_going: &'a mut dyn FnMut() -> bool,
 }
 
@@ -133,9 +135,9 @@ impl Budget<'_> {
 /// Why a search gave up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exhausted {
-    /// The configurations ran out.
+    /// The search has visited as many configurations as its budget allows.
     States,
-    /// `keep_going` said no.
+    /// `keep_going` returned false.
     Stopped,
 }
 
@@ -143,7 +145,7 @@ pub enum Exhausted {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants say what their fields are")]
 pub enum Answer {
-    /// This order explains everything. Optional tasks that are not in it never took effect.
+    /// This order explains every answer. Optional tasks that are not in the order never took effect.
     Linearizable { order: Vec<usize> },
     /// No order explains all tasks. The search never got beyond the moment `reached`, so tasks that were called later
     /// play no part in the violation.
@@ -184,7 +186,7 @@ struct Search<'a, S: Specification> {
     tasks: &'a [Task<S::Operation>],
     /// Tasks with an end, by call.
     required: Vec<u32>,
-    /// Tasks without, by call.
+    /// The tasks without an end, ordered by call time.
     optional: Vec<u32>,
     /// For every optional task, an equal task that was called earlier, if there is one.
     elder: Vec<Option<u32>>,
@@ -298,7 +300,7 @@ impl<'a, S: Specification> Search<'a, S> {
         Visited { lo: self.lo, placed, state: self.state.clone() }
     }
 
-    /// Notes what can be chosen here: the required task that ends first is tried first, optional ones last.
+    /// Notes the tasks that can be placed next: the required task that ends first is tried first, optional tasks last.
     fn open(&mut self, window: &Window) {
         let begin = self.choices.len();
         let open = |task: &Task<S::Operation>| task.call <= window.until(task.unordered);
@@ -379,7 +381,7 @@ struct Window {
     ready: Vec<u32>,
     /// Placed, although something called earlier is not.
     beyond: Vec<u32>,
-    /// The least end of what is not placed: tasks called later have to wait for it.
+    /// The earliest end of a task that is not placed. Tasks that are called later have to wait for that task.
     until: Nanos,
     /// As `until`, for unordered tasks.
     until_unordered: Nanos,

@@ -13,10 +13,10 @@
 //!   real-time order: all that the read shows had returned before the hidden write was called.
 //! - *Back*: a value is there although a write or delete that must be in effect covered it.
 //!
-//! Each read is compared with the process's latest own write and its latest read, not with all of them: a violation
-//! that only an earlier one could show is not counted. The last two guarantees speak about the order of writes *inside*
-//! one result. A result of one value shows no order, so they are judged only on keys where writes say what they
-//! covered; elsewhere nothing is judged.
+//! Each read is compared with the process's latest own write and its latest read, not with all earlier ones: a
+//! violation that only an earlier operation could show is not counted. The last two guarantees speak about the order of
+//! writes *inside* one result. A result of one value shows no order, so these two are checked only on keys where writes
+//! say what they covered.
 //!
 //! **Registers** (keys on which nobody saw siblings and nobody says what was covered): a delete counts as a write of
 //! absence.
@@ -48,7 +48,7 @@ pub enum Guarantee {
 }
 
 impl Guarantee {
-    /// The kind of its violations.
+    /// Returns the `kind` of the violations of this guarantee.
     pub fn kind(self) -> &'static str {
         match self {
             Guarantee::ReadYourWrites => "read-your-writes",
@@ -65,7 +65,7 @@ impl fmt::Display for Guarantee {
     }
 }
 
-/// Cases and violations.
+/// How often a guarantee was checked, and how often it was violated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rate {
     /// How often the guarantee could be judged.
@@ -88,7 +88,7 @@ pub fn check(history: &History, allow: &Allowances<'_>) -> Report {
     check_reads(history, allow, &|_| true)
 }
 
-/// Judges the reads with the indices that are `wanted`, each against all that its process did before.
+/// Checks the reads whose indices are `wanted`, each against all earlier operations of its process.
 pub fn check_reads(history: &History, allow: &Allowances<'_>, wanted: &dyn Fn(usize) -> bool) -> Report {
     let mut report = Report::default();
     ByKey::new(history).for_each(|key| {
@@ -175,7 +175,8 @@ impl Order {
         order
     }
 
-    /// Follows one process. Operations that overlap, or whose outcome is unknown, are not "before".
+    /// Walks through the operations of one process. Operations that overlap, or whose outcome is unknown, are not
+    /// "before".
     fn follow(&mut self, lineage: &Lineage, steps: impl Iterator<Item = Step>) {
         let (mut write, mut read) = (None, None);
         for step in steps {

@@ -2,8 +2,8 @@
 //!
 //! **Promise checked.** A put made with the context of a read overwrites exactly what that read returned. So, after
 //! heal and quiescence, every replica holds exactly the maximal elements: each acknowledged write that no other
-//! replaced, and none that was. And at any time a read shows only values that were written, by operations that did not
-//! definitely fail.
+//! replaced, and no write that was replaced. And at any time a read shows only values that were written, by operations
+//! that did not definitely fail.
 //!
 //! **Who takes part.** *Views*: each replica's final state, and each read called at or after `quiet` (a time when all
 //! faults were healed and repairs done), if every acknowledged change of its key had returned by then. Views with the
@@ -22,8 +22,8 @@
 //! - *Invented*: nobody wrote the value; or it was read before its write was called.
 //! - *FailedButApplied*: only operations that definitely failed wrote it.
 //!
-//! **Allowances.** A write that may have vanished is neither missed nor relied on, unless it is live. A write applied
-//! by two tries may come back after it was replaced, and what it covered is not certain.
+//! **Allowances.** A write that may have vanished is neither required nor relied on, unless the write is live. A write
+//! applied by two attempts may come back after it was replaced, and what it covered is not certain.
 //!
 //! **Without `covers`** a value is lost only if it was called after everything live, and every delete, had returned;
 //! nothing but a cas (which replaces what it expects) can prove a resurrection.
@@ -117,7 +117,7 @@ fn check_origins(key: &KeyHistory<'_>, lineage: &Lineage, judgement: &mut Judgem
     }
 }
 
-/// A state at the end: live values, ascending, and the first place that has them.
+/// A state at the end: the live values, ascending, and the first place where those values were seen.
 struct View {
     live: Vec<ValueId>,
     place: SeenAt,

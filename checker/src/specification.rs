@@ -1,4 +1,4 @@
-//! What a key does when operations come one after the other.
+//! Sequential specifications: how a key behaves when operations come one after the other.
 //!
 //! [`register`]: holds one value or none. [`multi_value`]: holds the live siblings of eventual writes, and is a
 //! register to everybody else.

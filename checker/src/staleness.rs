@@ -1,8 +1,8 @@
 //! How far behind a read was.
 //!
 //! **Measure.** For every read: `k`, the number of acknowledged writes that had returned before the read was called and
-//! are newer than what it returned, and `t`, the time from the first of their returns to the read's call. Fresh is `k
-//! == 0`. Never overstated: a write counts only if it is provably newer.
+//! are newer than the read's result, and `t`, the time from the first return of those writes to the read's call. Fresh
+//! is `k == 0`. Staleness is never overstated: a write counts only if it is provably newer.
 //!
 //! **Newer.** A write is newer than a result if it was called after *every* write in the result had returned (so for
 //! siblings: newer than the freshest of them; an unknown write never returns, so nothing is provably newer). An absent
@@ -39,28 +39,28 @@ pub const NEWER_MAX: usize = 1_000;
 /// The staleness of one read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Staleness {
-    /// The read.
+    /// The index of the read in the history.
     pub read: usize,
-    /// The key.
+    /// The key that was read.
     pub key: KeyId,
-    /// How many newer acknowledged writes it missed; 0 is fresh.
+    /// The number of newer acknowledged writes that the read missed; 0 is fresh.
     pub k: u32,
-    /// Time from the first of these writes' returns to the read's call; 0 if fresh.
+    /// The time from the first return of a missed write to the read's call; 0 if the read was fresh.
     pub t: Nanos,
-    /// The first of these writes to return.
+    /// The missed write that returned first.
     pub first_missed: Option<usize>,
     /// Time from the last acknowledgement of any write on the key to the read's call; `None` if there was none.
     pub since_ack: Option<Nanos>,
 }
 
-/// The reads of one level.
+/// The staleness of the reads at one level.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Level {
-    /// Reads judged.
+    /// The number of reads that were checked.
     pub reads: u64,
     /// The number of reads that prove nothing, because the writer of their result is not known.
     pub unjudged: u64,
-    /// Reads that were behind.
+    /// The number of stale reads.
     pub stale: u64,
     /// The largest number of writes that a read was behind.
     pub k_max: u32,
@@ -73,7 +73,7 @@ pub struct Level {
 /// One step of a curve.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Step {
-    /// Reads.
+    /// The number of reads in this step.
     pub reads: u64,
     /// The number of the step's reads that were fresh.
     pub fresh: u64,
@@ -119,8 +119,8 @@ pub fn check(history: &History) -> BTreeMap<Option<WordId>, Level> {
         .collect()
 }
 
-/// Measures every read, fresh ones too, in order of key and call: its index and its staleness, `None` if it proves
-/// nothing.
+/// Measures every read, fresh ones too, in order of key and call. Calls `visit` with the read's index and its
+/// staleness, which is `None` if the read proves nothing.
 pub fn measure(history: &History, mut visit: impl FnMut(usize, Option<Staleness>)) {
     ByKey::new(history).for_each(|key| {
         let lineage = Lineage::new(key);
@@ -147,7 +147,7 @@ pub fn measure(history: &History, mut visit: impl FnMut(usize, Option<Staleness>
     });
 }
 
-/// Finds what is newer than a result.
+/// Finds the writes that are newer than a read's result.
 struct Newer<'a> {
     lineage: &'a Lineage,
     coverers: Option<Coverers>,
@@ -211,7 +211,8 @@ impl<'a> Newer<'a> {
         }
     }
 
-    /// Counts what covered the value, directly or through others, as far as it was not counted for being called later.
+    /// Counts the writes that covered the value, directly or through others, except those already counted for being
+    /// called later.
     fn causally(&mut self, read: &Reading, value: u32, freshest: Option<Nanos>, count: &mut Count) {
         let Some(coverers) = &self.coverers else { return };
         self.stamp += 1;

@@ -5,7 +5,7 @@ use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 use crate::history::{Action, Detail, FinalState, FinalVersion, History, Nanos, Operation, Outcome, Seen, ValueId};
 
-/// Builds a history; every line answers the index of its operation. The key is `k` until [`Script::key`] says
+/// Builds a history; every method that adds an operation returns its index. The key is `k` until [`Script::key`] says
 /// otherwise.
 #[derive(Clone)]
 pub(crate) struct Script {

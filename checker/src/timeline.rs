@@ -30,7 +30,7 @@ impl<'a> Timeline<'a> {
     /// A drawing of the operations at these positions, in any order.
     ///
     /// # Panics
-    /// When it is drawn, if a position is not of this history.
+    /// Drawing the timeline panics if a position is not in this history.
     pub fn new(history: &'a History, operations: &[usize]) -> Self {
         let mut operations = operations.to_vec();
         operations

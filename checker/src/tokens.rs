@@ -1,4 +1,4 @@
-//! Tokens only ever grow: what makes them usable as fencing tokens.
+//! Checks that tokens only ever grow, which makes them usable as fencing tokens.
 //!
 //! **Promise checked.** A token ([`Detail::token`](crate::history::Detail::token)) is the version of a key that a
 //! linearizable operation made or met. A third party that refuses everything below the greatest token it has seen must
@@ -11,8 +11,9 @@
 //! **Who takes part.** The operations that promise linearizability, took effect, and report a token. A failed cas takes
 //! part if it reports what it found. A *case* is such an operation. Changes are writes, deletes and cas.
 //!
-//! **How.** A token is whole numbers joined by dots (`9.2.1`), compared number by number; a shorter one that agrees so
-//! far is less. One pass over the calls in order, with the greatest token of what has returned by then: O(n log n).
+//! **How.** A token is whole numbers joined by dots (`9.2.1`), compared number by number; a token that is a prefix of
+//! another is less. One pass over the calls in order, with the greatest token of the operations that have returned by
+//! then: O(n log n).
 //!
 //! - *Upon a token of another form*: it cannot be compared; its operation is no case.
 //! - *Upon touching ends and calls*: concurrent, as everywhere.
@@ -27,7 +28,7 @@ use crate::finding::{Judgement, Violation, op};
 use crate::history::{Action, History, KeyId, Nanos, Operation, Outcome, WordId};
 use crate::level::Promise;
 
-/// Whole numbers joined by dots.
+/// A parsed token: whole numbers joined by dots.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Token(Vec<u64>);
 
@@ -91,7 +92,7 @@ fn case(history: &History, index: usize, operation: &Operation) -> Option<Case> 
     Some(Case { operation: index, call: operation.call, end, token, changes })
 }
 
-/// Cases with a lesser token than one that had returned before their call.
+/// Finds the operations with a lesser token than an operation that had returned before their call.
 fn backwards(history: &History, key: KeyId, by_call: &[Case]) -> Vec<Violation> {
     let mut by_end: Vec<&Case> = by_call.iter().collect();
     by_end.sort_by_key(|case| (case.end, case.operation));
@@ -113,7 +114,7 @@ fn backwards(history: &History, key: KeyId, by_call: &[Case]) -> Vec<Violation> 
     violations
 }
 
-/// Changes that share a token, each with the one before it in order of calls.
+/// Finds the changes that share a token. Each is reported with the previous change in order of calls.
 fn shared(history: &History, key: KeyId, by_call: &[Case]) -> Vec<Violation> {
     let mut changes: Vec<&Case> = by_call.iter().filter(|case| case.changes).collect();
     changes.sort_by(|a, b| a.token.cmp(&b.token));

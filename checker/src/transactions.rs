@@ -1,10 +1,10 @@
-//! Are transactions strictly serializable: is there one order of them, which keeps to real time, in which each reads
-//! what those before it have written?
+//! Checks that transactions are strictly serializable: that there is one order of the transactions, which agrees with
+//! real time, in which each transaction reads what the earlier ones have written.
 //!
 //! Reads and writes name the *version* of their key, and versions grow. So the order of the writes of a key is known,
-//! and no search is needed. One transaction must come before another if it has ended before that began, has written
-//! what that reads or replaces, or has read what that replaces. There is an order exactly if these demands have no
-//! cycle, and each read shows the value of its version.
+//! and no search is needed. Transaction A must come before transaction B if A ended before B began, A wrote what B
+//! reads or replaces, or A read what B replaces. There is an order exactly if these demands have no cycle, and each
+//! read shows the value of its version.
 //!
 //! A history has one transaction on each line:
 //!
@@ -50,7 +50,7 @@ pub struct Transaction {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Access {
-    /// The key.
+    /// The key that was read or written.
     pub key: String,
     /// The key's version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,12 +92,12 @@ impl Transaction {
     }
 }
 
-/// Why there is no order.
+/// The proof that a history of transactions has no strictly serializable order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counterexample {
     /// The kind of violation, in words joined by hyphens.
     pub kind: &'static str,
-    /// The transactions that prove it, as positions in the history.
+    /// The transactions that prove the violation, as positions in the history.
     pub transactions: Vec<usize>,
     /// A description of the violation.
     pub words: String,
@@ -130,10 +130,10 @@ enum Because<'a> {
 /// The first points are the transactions. The others are moments, and writes that are not in the history.
 struct Graph<'a>(Vec<Vec<(usize, Because<'a>)>>);
 
-/// Judges a history.
+/// Checks that a history of transactions is strictly serializable.
 ///
 /// # Errors
-/// It is not strictly serializable.
+/// The history is not strictly serializable.
 pub fn check(history: &[Transaction]) -> Result<(), Counterexample> {
     let (mut keys, mut uncertain) = (BTreeMap::<&str, Versions<'_>>::new(), BTreeSet::new());
     for (at, transaction) in history.iter().enumerate().filter(|(_, it)| it.outcome != Outcome::Fail) {
@@ -250,7 +250,7 @@ impl<'a> Graph<'a> {
     }
 
     fn point_on_a_cycle(&self) -> Option<usize> {
-        // None before a point is visited; then whether it is on the path.
+        // For each point: `None` before the point is visited, and then whether the point is on the path.
         let mut on_path = vec![None; self.0.len()];
         for root in 0..self.0.len() {
             let mut path: Vec<_> = on_path[root].is_none().then(|| (root, self.0[root].iter())).into_iter().collect();

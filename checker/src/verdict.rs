@@ -1,5 +1,5 @@
-//! What the linearizability check says: a verdict for every key, and for every violation the few operations that prove
-//! it.
+//! The results of the linearizability check: a verdict for every key, and for every violation the few operations that
+//! prove it.
 //!
 //! [`check`] takes a history and answers with a [`Report`]. Keys are independent of one another: a history is
 //! linearizable if every key's part of it is.
@@ -12,7 +12,7 @@
 //!   does not say what it covered leaves the key undecided.
 //! - [`Undecided`] is never a pass: [`Report::overall`] says so, and so must whoever shows it.
 //!
-//! A report holds positions and numbers. [`Report::explain`] puts the history's texts to them: in words and drawings
+//! A report holds positions and numbers. [`Report::explain`] adds the history's texts: in words and drawings
 //! (`Display`), or as data (`Serialize`).
 
 mod decide;
@@ -27,8 +27,8 @@ pub use self::explain::Explained;
 /// How much is tried, for a key that needs the search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Configurations visited before a key is undecided, on top of one for each of its operations. Each takes about 150
-    /// bytes while its key is searched, more with many operations in flight at once.
+    /// The most configurations visited before a key is undecided, on top of one for each of the key's operations. Each
+    /// configuration takes about 150 bytes while its key is searched, more with many operations in flight at once.
     pub states: u64,
     /// Configurations visited on top to find few operations that prove a violation. Less only makes the proof longer.
     pub evidence_states: u64,
@@ -51,7 +51,7 @@ pub enum Scope {
     Promises,
 }
 
-/// How a key was judged.
+/// The method by which a key was checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Method {
@@ -80,29 +80,29 @@ pub enum Verdict {
 pub enum Undecided {
     /// The search visited as many configurations as [`Limits::states`] allows.
     StatesExhausted,
-    /// `keep_going` said no.
+    /// `keep_going` returned false.
     Stopped,
     /// An eventual write does not say which values it covered.
     CoversUnknown { write: usize },
-    /// A context covered a value that several operations wrote: nobody knows which of them it covered.
+    /// A context covered a value that several operations wrote, so it is unknown which of those writes was covered.
     CoversAmbiguous { write: usize },
 }
 
 /// Why a key is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The key.
+    /// The key whose operations are not linearizable.
     pub key: KeyId,
     /// The rule that was broken, and the operations that broke it.
     pub rule: Rule,
-    /// Puts that ended before somebody met an absence: it was not that of the beginning. Only where the rule's own
-    /// operations do not show it.
+    /// The puts that ended before an operation observed an absence, and so prove that it was not the initial absence.
+    /// Listed only where the rule's own operations do not show that.
     pub since: Vec<usize>,
 }
 
 impl Violation {
-    /// The operations that prove it, as positions in the history, ascending. Not all need have taken effect for
-    /// certain: an unknown write takes part because somebody met its value.
+    /// Returns the operations that prove the violation, as positions in the history, ascending. Not all need have taken
+    /// effect for certain: an unknown write takes part because some operation observed its value.
     pub fn operations(&self) -> Vec<usize> {
         let mut all = self.rule.operations();
         all.extend(&self.since);
@@ -120,16 +120,17 @@ pub enum Rule {
     NeverWritten { seen_by: usize },
     /// An operation found a value whose write certainly did not take effect.
     WriteFailed { write: usize, seen_by: usize },
-    /// Somebody was done with a value before its write began.
+    /// An operation that observed a value ended before the value's write began.
     SeenBeforeWritten { write: usize, seen_by: usize },
     /// An operation found no value, although a value had been put and no delete can have come between.
     NothingThere { write: usize, seen_by: usize },
-    /// Two cas replaced the same version: one update is lost. `source` put it; `None` is the absence at the beginning.
+    /// Two cas replaced the same version, so one update is lost. `source` wrote that version; `None` is the initial
+    /// absence.
     CasTwice { source: Option<usize>, first: usize, second: usize },
-    /// Every one of these cas needs what the one before put, the first what the last put. `seen_by`: a read that
-    /// shows that they took effect, if their outcome is not known.
+    /// The cas form a cycle: each needs the value that the one before put, and the first needs the value of the last.
+    /// `seen_by` is a read that shows that the cas took effect, if their outcome is not known.
     CasRing { cas: Vec<usize>, seen_by: Option<usize> },
-    /// A cas succeeded although it observed something else than it expected.
+    /// A cas succeeded although it observed something other than it expected.
     CasAgainstObservation { cas: usize },
     /// A cas failed although it observed the value that it expected, and that value was written only once.
     CasFailedInVain { cas: usize },
@@ -139,14 +140,14 @@ pub enum Rule {
     /// Two values (or chains of values linked by cas) each have to precede the other. Somebody met
     /// `stale` too late; `other` had to come before that, and after the begin of `stale`.
     TwoOrders { stale: Box<Order>, other: Box<Order> },
-    /// The search found no order. `least`: none of these operations can be left out. Otherwise they are all up to where
-    /// the search got stuck.
+    /// The search found no order. If `least` is true, none of these operations can be left out. Otherwise `operations`
+    /// are all operations up to where the search got stuck.
     NoOrder { operations: Vec<usize>, least: bool },
     /// A read showed the values of several writes.
     Siblings { writes: Vec<usize>, seen_by: usize },
 }
 
-/// Cas, each from what the one before put.
+/// A sequence of cas, each of which replaced the value that the one before put.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Link {
     /// The cas operations, in order.
@@ -155,11 +156,11 @@ pub struct Link {
     pub left_out: usize,
 }
 
-/// Why a value has to precede another: somebody was done with it (`ended`) before somebody began with the other (the
-/// other's `began`).
+/// Why a value has to precede another: an operation on the first value ended (`ended`) before an operation on the other
+/// value began (the other's `began`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Order {
-    /// The first that was done with it; `None` is the beginning, before everything.
+    /// The first operation on the value to end; `None` is the beginning, before everything.
     pub ended: Option<usize>,
     /// The write of the value that `ended` found; `None` is the beginning.
     pub ended_put: Option<usize>,
@@ -167,7 +168,7 @@ pub struct Order {
     pub began: usize,
     /// The write of the value that `began` found; `None` is the beginning.
     pub began_put: Option<usize>,
-    /// How the one became the other, if they met different values.
+    /// The cas that turned the one value into the other, if the two operations observed different values.
     pub links: Link,
 }
 
@@ -223,11 +224,11 @@ impl Order {
 /// The result of the check for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyVerdict {
-    /// The key.
+    /// The key that this verdict is about.
     pub key: KeyId,
-    /// How many operations were judged.
+    /// The number of operations that were checked.
     pub operations: usize,
-    /// How.
+    /// The method by which the key was checked.
     pub method: Method,
     /// The verdict for the key.
     pub verdict: Verdict,
@@ -253,7 +254,8 @@ pub enum Overall {
 }
 
 impl Report {
-    /// The report in one word. A history without operations is linearizable: look at [`Report::operations`] too.
+    /// Sums up the report in one word. A history without operations is linearizable: look at [`Report::operations`]
+    /// too.
     pub fn overall(&self) -> Overall {
         if self.violations().next().is_some() {
             Overall::Violation
@@ -280,7 +282,7 @@ impl Report {
         })
     }
 
-    /// How many operations were judged.
+    /// Returns the number of operations that were checked.
     pub fn operations(&self) -> usize {
         self.keys.iter().map(|key| key.operations).sum()
     }

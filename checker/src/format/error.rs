@@ -1,8 +1,8 @@
-//! What is wrong with a history, and where.
+//! The errors of reading a history: what is wrong, and where.
 
 use std::io;
 
-/// A history could not be read. Nothing of it was kept.
+/// A history could not be read. No part of the history was kept.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum ReadError {

@@ -1,4 +1,4 @@
-//! One line as it stands there, borrowed from the text.
+//! One line of a history in its raw form, borrowed from the text.
 //!
 //! Every member is optional here; what a line needs is decided where it becomes an operation. A line that does not fit
 //! is read a second time, slowly, to say which member is wrong: `serde_json` says where in the line, not in which
@@ -19,7 +19,7 @@ use crate::history::{Kind, Outcome};
 #[derive(Debug, Deserialize)]
 pub(super) struct Text<'a>(#[serde(borrow)] pub(super) Cow<'a, str>);
 
-/// Null, a text, or several.
+/// A JSON member that is null, one text, or several texts.
 #[derive(Debug)]
 pub(super) enum Values<'a> {
     Null,

@@ -31,7 +31,7 @@ pub fn read(mut input: impl BufRead) -> Result<History, ReadError> {
 #[derive(Default)]
 pub struct Reader {
     history: History,
-    /// Lines so far.
+    /// The number of lines read so far.
     line: u64,
     header: bool,
 }
@@ -42,10 +42,10 @@ impl Reader {
         self.history
     }
 
-    /// Takes one more line.
+    /// Adds one more line to the history.
     ///
     /// # Errors
-    /// It is not one of a history.
+    /// The line is not a valid line of a history.
     pub fn take(&mut self, line: &[u8]) -> Result<(), Problem> {
         let line = line.trim_ascii();
         if line.is_empty() {
@@ -158,7 +158,7 @@ fn detail(line: &Line<'_>, names: &mut Names) -> Option<Box<Detail>> {
     (detail != Detail::default()).then(|| Box::new(detail))
 }
 
-/// A set of values, ascending.
+/// Interns the texts as a set of values, in ascending order.
 fn values(texts: Option<&[Text<'_>]>, names: &mut Names) -> Option<Box<[ValueId]>> {
     texts.map(|texts| {
         let mut values: Vec<ValueId> = texts.iter().map(|text| names.value(&text.0)).collect();

@@ -10,7 +10,7 @@ use crate::history::{Action, FinalState, History, Kind, Names, Operation, Outcom
 /// Writes a whole history: the header if there is one, the operations, the final states.
 ///
 /// # Errors
-/// What the sink says; what was written before is still there.
+/// The sink returns an error. The lines written before the error are still there.
 pub fn write(history: &History, mut out: impl Write) -> io::Result<()> {
     if !history.header.is_empty() {
         line(&BTreeMap::from([("header", &history.header)]), &mut out)?;

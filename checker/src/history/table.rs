@@ -1,9 +1,10 @@
-//! Texts and their numbers, for tens of millions of look-ups.
+//! String interning: texts and their numbers, for tens of millions of look-ups.
 //!
-//! Numbers are given in the order in which texts first come, so the same history has the same numbers in every process.
-//! The index is an open table of numbers, found by a hash that is fixed for ever; nobody can iterate over it.
+//! Numbers are given in the order in which texts first appear, so the same history has the same numbers in every
+//! process. The index is an open-addressing table of numbers, with a hash function that is fixed for ever; nobody can
+//! iterate over the index.
 //!
-//! All texts stand behind one another in one string, so a text costs its bytes and sixteen more.
+//! All texts are concatenated in one string, so a text costs its own bytes and sixteen more.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -11,14 +12,14 @@ use xxhash_rust::xxh3::xxh3_64;
 const EMPTY: u32 = u32::MAX;
 const SLOTS_MIN: usize = 16;
 
-/// Texts of one kind.
+/// The interned texts of one kind.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Table {
     /// All texts, concatenated.
     bytes: String,
     /// Where each text ends in `bytes`.
     ends: Vec<usize>,
-    /// Numbers of texts, placed by their hash; a power of two, at most half full.
+    /// The hash table of the texts' numbers. Its size is a power of two, and it is at most half full.
     slots: Vec<u32>,
 }
 
@@ -33,7 +34,7 @@ impl Table {
         &self.bytes[begin..self.ends[number]]
     }
 
-    /// The number of a text, a new one if it has none.
+    /// Returns the number of a text, assigning a new number if the text has none.
     pub(super) fn intern(&mut self, text: &str) -> u32 {
         if self.slots.len() < 2 * (self.len() + 1) {
             self.grow();

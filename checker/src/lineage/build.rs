@@ -1,4 +1,4 @@
-//! The making of a lineage: which writes take part, what they covered, and so how much can be proved.
+//! Builds a lineage: which writes take part, what each write covered, and so how much can be proved.
 
 use super::graph::Ragged;
 use super::{Model, NEVER, Node, Writer};
@@ -45,7 +45,7 @@ impl Writers {
         }
     }
 
-    /// Marks the values that show up somewhere else than in the operation that wrote them.
+    /// Marks the values that appear anywhere other than in the operation that wrote them.
     pub(super) fn mark_shown(&mut self, key: &KeyHistory<'_>) {
         for (_, operation) in key.operations() {
             match &operation.action {

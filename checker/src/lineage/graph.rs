@@ -1,9 +1,9 @@
-//! The order of covers as a graph, and the search through it.
+//! The graph of which writes covered which, and the search through that graph.
 
 use super::Lineage;
 
-/// Steps for one question of causal order. Far more writes than that between two operations of one process, or between
-/// a write and a read of its neighbourhood, do not occur in healthy histories.
+/// The most steps for one query of causal order. Healthy histories do not have far more writes than this between two
+/// operations of one process, or between a write and a read near it.
 const WALK_MAX: usize = 5_000;
 
 /// Rows of node numbers, one per node.
@@ -29,7 +29,7 @@ impl Ragged {
         &self.items[self.starts[node]..self.starts[node + 1]]
     }
 
-    /// The rows turned round.
+    /// Returns the inverse graph: row `a` lists `b` exactly if row `b` listed `a`.
     pub(super) fn inverse(&self) -> Ragged {
         let nodes = self.starts.len() - 1;
         let mut starts = vec![0; nodes + 1];
@@ -73,7 +73,8 @@ impl Walker {
         Walker { stamps: vec![0; lineage.writes.len()], stamp: 0, stack: Vec::new() }
     }
 
-    /// Whether one of `from` covers `target`, directly or through others; yes if it would take too long to know.
+    /// Returns whether one of `from` covers `target`, directly or through others. Returns true if the search would take
+    /// too long.
     pub(crate) fn reaches(&mut self, lineage: &Lineage, from: &[u32], target: u32) -> bool {
         if from.iter().any(|node| lineage.covers(*node).binary_search(&target).is_ok()) {
             return true;
@@ -89,7 +90,7 @@ impl Walker {
                     return true;
                 }
                 let stamp = &mut self.stamps[*below as usize];
-                // What returned before the target was called cannot have covered it.
+                // A write that returned before the target was called cannot have covered the target.
                 if *stamp != self.stamp && lineage.node(*below).end >= called {
                     *stamp = self.stamp;
                     self.stack.push(*below);

@@ -1,5 +1,5 @@
-//! The counter-example as something to look at: the operations that prove it, what happened on the key at the same
-//! time, and arrows.
+//! A counter-example prepared for drawing: the operations that prove it, the concurrent operations on the key, and
+//! arrows.
 //!
 //! **Who is listed**, at most [`LISTED_MAX`] operations of the key:
 //! 1. those that prove the violation (of very many, the last 24);
@@ -21,7 +21,8 @@ use crate::lineage::{Lineage, Writer};
 /// it.
 const PROOF_MAX: usize = 24;
 
-/// The most telling counter-examples: what breaks the promise comes first, and few operations before many.
+/// Selects the most telling counter-examples: those that break the level's promise come first, and those with few
+/// operations before those with many.
 pub(super) fn counter_examples(
     history: &History,
     slug: &str,
@@ -114,7 +115,7 @@ impl<'a> Excerpt<'a> {
         operations.sort_by_key(|at| (ground.operation(*at).call, *at));
         let mut operations = operations.split_off(operations.len().saturating_sub(PROOF_MAX));
         if let Proof::Stale(staleness) = proof {
-            // To show that the read values are older, the proof needs their writes.
+            // To show that the values read are older, the proof needs the writes of those values.
             operations.extend(ground.writers(ground.met(staleness.read)));
             operations.sort_by_key(|at| (ground.operation(*at).call, *at));
             operations.dedup();

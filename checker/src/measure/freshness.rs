@@ -1,4 +1,4 @@
-//! How far behind the measured reads were, and how far they were to be expected to be.
+//! Freshness: how stale the measured reads were, and how stale they were predicted to be.
 //!
 //! A failed cas that says what it saw does not count as a read here, though the checkers use it as one.
 
@@ -21,7 +21,8 @@ pub(super) struct Reads {
     unjudged: u64,
     age: Vec<Nanos>,
     versions: Vec<u64>,
-    /// Time since the last acknowledgement, and whether it was fresh: of the reads that had one. Ascending.
+    /// For each read that followed an acknowledgement: the time since the last acknowledgement, and whether the read
+    /// was fresh. Ascending.
     since_ack: Vec<(Nanos, bool)>,
     /// The stale reads of the whole history.
     pub(super) stale: Stale,

@@ -1,7 +1,7 @@
 //! How long operations took, from the moment at which they were due.
 //!
-//! A sender that is late because an earlier answer was late would hide that wait if one counted from its own call
-//! (coordinated omission). Operations without `due` count from their call.
+//! A client may send late because an earlier answer was late. Counting from the call would hide that wait (coordinated
+//! omission). Operations without `due` count from their call.
 
 use super::Measured;
 use super::numbers::quantile;

@@ -14,20 +14,21 @@ pub(super) fn percent(count: u64, total: u64) -> Option<f64> {
     quotient(count.saturating_mul(100), total)
 }
 
-/// A quotient; `None` by 0.
+/// Returns `count / total`, or `None` if `total` is 0.
 #[expect(clippy::cast_precision_loss, reason = "a number for reports")]
 pub(super) fn quotient(count: u64, total: u64) -> Option<f64> {
     (total > 0).then(|| count as f64 / total as f64)
 }
 
-/// The least value that so many of a thousand of the sorted values do not exceed; `None` of nothing.
+/// Returns the least value that `per_mille` of every thousand sorted values do not exceed, or `None` if there are no
+/// values.
 pub(super) fn quantile(sorted: &[u64], per_mille: usize) -> Option<u64> {
     let last = sorted.len().checked_sub(1)?;
     let place = (sorted.len() * per_mille).div_ceil(1_000);
     Some(sorted[place.saturating_sub(1).min(last)])
 }
 
-/// Sorts the values.
+/// Returns the median, 99th percentile and maximum. Sorts `values` in place.
 pub(crate) fn quantiles(values: &mut [u64]) -> Quantiles {
     values.sort_unstable();
     Quantiles { p50: quantile(values, 500), p99: quantile(values, 990), max: values.last().copied() }
@@ -42,7 +43,7 @@ pub(super) fn wilson(count: u64, judged: u64) -> (f64, f64) {
     let centre = p + Z * Z / (2.0 * n);
     let spread = Z * (p * (1.0 - p) / n + Z * Z / (4.0 * n * n)).sqrt();
     let bound = |end: f64| (100.0 * end / (1.0 + Z * Z / n)).clamp(0.0, 100.0);
-    // Rounding must not exclude what was observed.
+    // Rounding must not exclude the observed share from the interval.
     (bound(centre - spread).min(100.0 * p), bound(centre + spread).max(100.0 * p))
 }
 

@@ -1,6 +1,7 @@
 //! How operations ended, and when nobody was answered.
 //!
-//! A compare-and-set that found something else was answered: it counts as `ok` here, and as a conflict.
+//! A compare-and-set that found another value than it expected was still answered: it counts as `ok` here, and as a
+//! conflict.
 
 use std::collections::BTreeMap;
 
@@ -106,7 +107,7 @@ pub(super) fn availability(measured: Measured<'_>) -> Availability {
         buckets[usize::try_from(place).expect("a bucket of the window")].1.count(answer);
         waits.entry(operation.process).or_default();
     }
-    // What ended in the window may have begun before it.
+    // An operation that ended in the window may have begun before the window.
     let mut answers: Vec<Nanos> = Vec::new();
     for operation in measured.history.operations.iter().filter(|operation| Answer::of(operation).is_ok()) {
         if let Some(end) = operation.end.filter(|end| (window.begin_ns..=window.end_ns).contains(end)) {

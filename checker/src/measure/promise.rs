@@ -21,7 +21,7 @@ pub(super) struct Judgement {
     checks: Vec<Judged>,
     /// The result of the linearizability check of the operations that promised it.
     promised: Report,
-    /// Linearizability of everything.
+    /// The linearizability check of all operations, whatever their levels.
     everything: Report,
     /// For each key that is not linearizable, a stale read if there is one: the read that missed the fewest writes, and
     /// among those the first. A stale read is the simplest proof. A key that was searched as a multi-value register is
@@ -55,7 +55,7 @@ pub(super) fn verdict(promise: PromiseVerdict, invalid: &[String]) -> Grade {
 impl Judgement {
     pub(super) fn of(history: &History, facts: &Facts, subject: &Subject, stale: &Stale) -> Self {
         let check = |limits: &Limits, scope| verdict::check_with(history, limits, scope, &mut || true);
-        // As `quorate check` does it: the two must not differ.
+        // This is the same check as in `quorate check`: the two must not differ.
         let promised = check(&Limits::default(), Scope::Promises);
         let is_promised = |operation: &Operation| {
             operation.level.is_some() && level::Promise::of(history, operation) == level::Promise::Linearizable
@@ -196,7 +196,7 @@ fn promised(LevelName { read, write, session }: &LevelName, replicas: u8) -> Vec
     let (reads, writes) =
         (level::Promise::of_level(read), level::Promise::of_level(level::counted_as(write, Access::Write)));
     let counts = copies(read, Access::Read, replicas).zip(copies(write, Access::Write, replicas));
-    // Replicas learn after the answer what was chosen: weak reads may lag behind linearizable writes.
+    // Replicas learn the chosen state only after the answer, so weak reads may lag behind linearizable writes.
     let meets = reads != Weak || writes != Linearizable;
     let overlaps = meets && counts.is_some_and(|(r, w)| u16::from(r) + u16::from(w) > u16::from(replicas));
     let is_local = |level: &str| level.starts_with("local_quorum");
@@ -251,7 +251,7 @@ impl Proof<'_> {
         operations
     }
 
-    /// Less is easier to follow: few operations, close together, early.
+    /// Ranks a proof; a lower rank is easier to follow: few operations, close together, early.
     pub(super) fn rank(self, history: &History) -> (usize, Nanos, Nanos) {
         let operations = self.operations();
         let calls = || operations.iter().map(|at| history.operations[*at].call);

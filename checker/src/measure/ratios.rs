@@ -1,4 +1,4 @@
-//! What one level costs, set against another.
+//! The costs of one level relative to another.
 
 use super::report::{Level, Ratio};
 

@@ -39,8 +39,8 @@ fn is_calm(subject: &Subject, operation: &Operation) -> bool {
     subject.faults.iter().filter_map(lasted).all(|fault| end < fault.start || fault.end <= due)
 }
 
-/// The reads at `within:T` between faults, and those that asked one replica. A level that always fell back to `quorum`
-/// would keep its promise too.
+/// Returns how many of the reads at `within:T` between faults asked only one replica. A level that always fell back to
+/// `quorum` would keep its promise too.
 pub(super) fn answered_alone(measured: Measured<'_>, subject: &Subject) -> Rate {
     let has_bound = crate::level::bound(&subject.level.read).is_some();
     let reads = Vec::from_iter(answered(measured, Access::Read).filter(|read| has_bound && is_calm(subject, read)));
@@ -60,7 +60,8 @@ struct Predictor<'a> {
 }
 
 impl<'a> Predictor<'a> {
-    /// `None` without round trips, and for sessions: their reads go as far as they must.
+    /// Creates the predictor. Returns `None` if the round trips are unknown, and for sessions, whose reads ask as many
+    /// replicas as they must.
     fn new(all: Measured<'_>, subject: &'a Subject) -> Option<Self> {
         let sites = &subject.regions;
         if subject.level.session || sites.first()?.round_trips.is_empty() {
@@ -104,7 +105,7 @@ impl<'a> Predictor<'a> {
     fn asked(&self, operation: &Operation, here: usize) -> Option<Vec<usize>> {
         let access = Access::of(operation);
         let asked = |level, at| self.model.asked(level, access, here, Some(at));
-        // A bound holds in a region that had a majority so long before.
+        // A staleness bound can be met in a region that reached a majority at most that long ago.
         if let Some(bound) = crate::level::bound(self.level(access)) {
             asked("quorum", operation.call).or_else(|| asked("quorum", operation.call.saturating_sub(bound)))?;
         }

@@ -1,7 +1,7 @@
-//! What `report.json` holds, type by type.
+//! The types that make up `report.json`.
 //!
 //! `docs/lab/report-format.md` says what each member means, in which unit, and when it is null; the names are the same.
-//! Nothing is left out when it is written, so a reader may rely on every member being there.
+//! No member is left out of a written report, so a reader may rely on every member being there.
 //!
 //! Times are [`Nanos`]: a name that ends in `begin_ns`, `end_ns` or `at_ns` is a moment on the clock of its level's
 //! history, any other a duration.
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::history::{Kind, Nanos, Outcome};
 use crate::verdict::Overall;
 
-/// The format that is written.
+/// The version of the report format that is written.
 pub const FORMAT: u32 = 1;
 
 /// The whole report.
@@ -135,7 +135,7 @@ pub struct RegionPrediction {
     pub ok_percent: Option<f64>,
 }
 
-/// An interval of a history's clock. What is due at its end is outside.
+/// An interval on a history's clock. An operation that is due exactly at the end is outside the interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Window {
     pub begin_ns: Nanos,
@@ -213,7 +213,7 @@ pub struct Rate {
     pub percent: Option<f64>,
 }
 
-/// Values that occurred, or none.
+/// The quantiles of a series: each is a value that occurred, or `None` if the series is empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quantiles {
     pub p50: Option<u64>,
@@ -221,7 +221,7 @@ pub struct Quantiles {
     pub max: Option<u64>,
 }
 
-/// How far behind reads were.
+/// How stale the reads were.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Staleness {
     pub reads: Rate,
@@ -304,7 +304,7 @@ pub struct Sessions {
     pub monotonic_reads: Rate,
 }
 
-/// Siblings.
+/// How many siblings were made, and how many reads returned siblings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Siblings {
     pub made: u64,
@@ -312,7 +312,7 @@ pub struct Siblings {
     pub most: u64,
 }
 
-/// Outcomes by what was done.
+/// The outcomes of operations, by kind of operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Operations {
     pub all: Outcomes,
@@ -353,7 +353,7 @@ pub struct Bucket {
     pub unknown: u64,
 }
 
-/// A time without an answer.
+/// An interval in which no operation was answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
     pub begin_ns: Nanos,
@@ -361,7 +361,7 @@ pub struct Gap {
     pub ns: Nanos,
 }
 
-/// How long operations took, by what was done.
+/// How long operations took, by kind of operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Latency {
     pub all: Series,
@@ -430,7 +430,7 @@ pub struct Lane {
     pub label: String,
 }
 
-/// Why an operation is listed.
+/// Why an operation is listed in a counter-example.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
@@ -456,7 +456,7 @@ pub struct Operation {
     pub role: Role,
 }
 
-/// How two operations hang together.
+/// How two operations of a counter-example are related.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ArrowKind {

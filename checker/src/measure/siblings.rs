@@ -1,4 +1,4 @@
-//! How many siblings were made, and how many reads had to face them.
+//! How many siblings were made, and how many reads returned siblings.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Blind writes that failed to replace an earlier acknowledged write, whether their level promises that or not.
+//! Counts the blind writes that failed to replace an earlier acknowledged write, whether or not their level promises
+//! replacement.
 //!
 //! The evidence is a read that shows both values. A read of the earlier value alone may only be stale. A put with a
 //! context that was retried can come back by itself, so it is no evidence.
@@ -18,7 +19,7 @@ pub(super) fn of(measured: Measured<'_>) -> Rate {
         let write = &operations[*index];
         write.end.filter(|_| replaces_all(history, write) || !was_retried(write))
     };
-    // Selects, among `writes`, the writes that had to replace another of them.
+    // Selects, among `writes`, each write that had to replace another of `writes`.
     let replacing = |writes: Vec<usize>| {
         let first = writes.iter().filter_map(acknowledged).min();
         writes.into_iter().filter(move |index| {

@@ -89,7 +89,7 @@ fn previous_reads<'a>(history: &History, lineage: &'a Lineage) -> Vec<Option<&'a
 
 /// The state from which a read-modify-write started.
 struct Base {
-    /// Writes, ascending; none is absence.
+    /// The writes that were shown, ascending. An empty list means that the key was absent.
     shown: Vec<u32>,
     /// The latest time at which the key can have had that state.
     end: Nanos,

@@ -1,4 +1,4 @@
-//! What distance and cuts alone allow each level in each region.
+//! Predicts what each level can achieve in each region, from distances and cuts alone.
 //!
 //! **Model.** A message takes half the round trip between its two regions, and no time within one. Nodes and disks take
 //! no time. An operation is coordinated in its client's region, and waits for the nearest replicas that meet its level:
@@ -27,7 +27,7 @@ pub struct Site {
     pub round_trips: Vec<Nanos>,
 }
 
-/// Regions whose round trips are known. Each is named by its position.
+/// A model of regions whose round trips are known. A region is named by its index in `sites`.
 pub(crate) struct Model<'a> {
     pub(crate) sites: &'a [Site],
     /// The cuts: each is the index of a region, and the interval in which that region was cut off.
@@ -35,11 +35,11 @@ pub(crate) struct Model<'a> {
 }
 
 impl Model<'_> {
-    /// The regions that an operation waits for, nearest first; `None` if it cannot meet its level at that moment.
-    /// Without a moment, nothing is cut.
+    /// Returns the regions that an operation waits for, nearest first, or `None` if the operation cannot meet its level
+    /// at the moment `at`. Without a moment, no region is cut off.
     pub(crate) fn asked(&self, level: &str, access: Access, from: usize, at: Option<Nanos>) -> Option<Vec<usize>> {
         let all = self.sites.iter().map(|site| site.copies).sum();
-        // A region answers as a whole or not at all, so a majority in it is as good as one copy, or all of them.
+        // A region answers as a whole or not at all, so a majority of its copies is as good as one copy, or all copies.
         let mut missing = match level {
             "any" | "local_quorum" => 1,
             "each_quorum" => all,
@@ -63,7 +63,7 @@ impl Model<'_> {
         Some(rounds * self.sites[from].round_trips[farthest])
     }
 
-    /// How long a blind write reads before it is sent.
+    /// Returns how long a blind write spends reading before the write itself is sent.
     pub(crate) fn first_round(&self, level: &str, from: usize) -> Nanos {
         self.latency(counted_as(level, Access::Write), Access::Read, from)
             .filter(|_| reads_before_writing(level))

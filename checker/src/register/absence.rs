@@ -37,7 +37,8 @@ struct Deletes {
     by_call: Vec<(Nanos, u32)>,
     /// The end times of the deletes, ascending, each with its delete.
     by_end: Vec<(Nanos, u32)>,
-    /// Ends of known puts of any kind, ascending, with the greatest call up to there and whose it is.
+    /// The ends of known puts of any kind, ascending, each with the greatest call up to that point and the put of that
+    /// call.
     puts: Vec<(Nanos, Nanos, u32)>,
 }
 
@@ -46,7 +47,7 @@ enum Candidates {
         write: u32,
     },
     One(u32),
-    /// The best guess.
+    /// There are several candidates, and this is the best guess.
     Several(u32),
 }
 
@@ -97,8 +98,8 @@ impl Absence {
 }
 
 impl Absence {
-    /// Adds to a broken rule the puts that show that its absences are not the beginning's, where the delete does not
-    /// show it.
+    /// Adds to a broken rule the puts which show that the rule's absences are not the initial absence, where the delete
+    /// does not show that.
     pub(super) fn since(&self, facts: &Facts, rule: Rule) -> (Rule, Vec<usize>) {
         let named = rule.operations();
         let is_named = |operation: u32| named.binary_search(&(operation as usize)).is_ok();
@@ -175,7 +176,8 @@ impl Deletes {
     }
 }
 
-/// Marks the clusters whose put takes part: those that answered or are needed, and the deletes whose absence was met.
+/// Marks the clusters whose put takes part: the puts that were answered or are needed, and the deletes whose absence
+/// was observed.
 pub(super) fn kept(facts: &Facts, absence: &Absence) -> Vec<bool> {
     let mut kept = vec![true];
     kept.extend(facts.puts.iter().map(|put| put.kept));

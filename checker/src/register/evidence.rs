@@ -1,4 +1,4 @@
-//! From broken rule to the few operations that prove it.
+//! Finds the few operations that prove a broken rule.
 
 use super::absence::BEGINNING;
 use super::facts::{Facts, NONE, Put};
@@ -29,7 +29,7 @@ pub(super) fn backwards(facts: &Facts, clusters: &Clusters, older: &Edge, newer:
     }
 }
 
-/// A ring of cas: each needs the value of the one before.
+/// Returns the evidence for a cycle of cas, in which each cas needs the value of the one before.
 pub(super) fn ring(facts: &Facts, clusters: &Clusters, within: usize) -> Rule {
     let source = |cluster: usize| clusters.source[cluster] as usize;
     // A cluster that hangs on a ring leads into the ring, so as many steps as there are clusters end on the ring.
@@ -103,7 +103,7 @@ fn order(facts: &Facts, clusters: &Clusters, ended: &Edge, began: &Edge) -> Orde
     }
 }
 
-/// The cas that lead from one cluster of a chain to a later one; none if it is not later.
+/// Returns the cas that lead from the cluster `from` of a chain to the cluster `to`; none if `to` is not later.
 fn links(facts: &Facts, clusters: &Clusters, from: u32, to: u32) -> Link {
     let mut cas = Vec::new();
     let mut cluster = to;

@@ -7,9 +7,9 @@ use crate::verdict::Rule;
 /// The end time of an operation whose outcome is unknown.
 pub(super) const NEVER: Nanos = Nanos::MAX;
 
-/// No such position.
+/// Stands for no position.
 pub(super) const NONE: u32 = u32::MAX;
-/// More than one.
+/// Stands for more than one position.
 const SEVERAL: u32 = u32::MAX - 1;
 
 /// Converts a time to a moment. Zero stays free for the beginning, and [`NEVER`] for operations without an end.
@@ -47,7 +47,7 @@ pub(super) struct Sight {
     pub(super) end: Nanos,
 }
 
-/// A failed cas: what it found was not `not`.
+/// A failed cas, which found something other than `not`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Refusal {
     pub(super) operation: u32,
@@ -64,12 +64,12 @@ pub(super) struct Facts {
     pub(super) puts: Vec<Put>,
     pub(super) sights: Vec<Sight>,
     pub(super) refusals: Vec<Refusal>,
-    /// A cas that succeeded although it observed something else.
+    /// A cas that succeeded although it observed something other than it expected.
     against: Option<u32>,
 }
 
 impl Facts {
-    /// Forgets the last key and takes in another's operations; false if one of them saw siblings.
+    /// Forgets the previous key and collects the operations of another key. Returns false if an operation saw siblings.
     pub(super) fn collect(&mut self, history: &History, operations: &[u32]) -> bool {
         self.puts.clear();
         self.sights.clear();
@@ -120,7 +120,8 @@ impl Facts {
         vain.map_or(Ok(()), |refusal| Err(Rule::CasFailedInVain { cas: refusal.operation as usize }))
     }
 
-    /// Whether every value that was certainly there has a write; else who met it, and the value.
+    /// Checks that every value that was certainly there has a write. If not, returns the operation that observed the
+    /// value, and the value.
     pub(super) fn written(&self, writers: &Writers) -> Result<(), (u32, ValueId)> {
         let seen = self.sights.iter().map(|sight| (sight.operation, sight.seen));
         let known = self.puts.iter().filter(|put| put.is_known());

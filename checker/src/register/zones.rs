@@ -6,7 +6,7 @@ use super::facts::{Facts, NONE, Writers};
 use crate::history::Nanos;
 use crate::verdict::Rule;
 
-/// The call or end of an operation, and its cluster.
+/// The call or end of an operation, with the operation's cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Edge {
     pub(super) at: Nanos,
@@ -18,11 +18,11 @@ pub(super) struct Edge {
 /// The clusters of operations, from which chains are made.
 #[derive(Debug)]
 pub(super) struct Clusters {
-    /// The least end.
+    /// For each cluster, the earliest end of its operations.
     pub(super) ended: Vec<Edge>,
-    /// The greatest call.
+    /// For each cluster, the latest call of its operations.
     pub(super) began: Vec<Edge>,
-    /// The cluster whose put is a cas from this one.
+    /// For each cluster, the cluster whose put is a cas from this cluster's value.
     pub(super) next: Vec<u32>,
     /// For each cluster whose put is a cas, the cluster whose value the cas replaced. [`NONE`] if the put is no cas, or
     /// the source is left open.
@@ -30,12 +30,12 @@ pub(super) struct Clusters {
     pub(super) kept: Vec<bool>,
 }
 
-/// A chain's extremes.
+/// The zone of a chain: the earliest end and the latest call of its operations.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Zone {
-    /// The least end.
+    /// The earliest end of the chain's operations.
     pub(super) ended: Edge,
-    /// The greatest call.
+    /// The latest call of the chain's operations.
     pub(super) began: Edge,
 }
 
@@ -45,7 +45,7 @@ impl Zone {
     }
 }
 
-/// Whether an order explains all.
+/// Checks that some order of the operations explains all their results.
 pub(super) fn check(facts: &Facts, writers: &Writers, absence: &Absence) -> Result<(), Rule> {
     let clusters = Clusters::of(facts, writers, absence)?;
     let zones = clusters.chains(facts)?;
@@ -95,7 +95,7 @@ impl Clusters {
         }
     }
 
-    /// No value was met before its put was called.
+    /// Checks that no value was observed before its put was called.
     fn seen_after_put(&self, facts: &Facts) -> Result<(), Rule> {
         let early = facts.puts.iter().zip(&self.ended[1..]).find(|(put, ended)| ended.at < put.call);
         early.map_or(Ok(()), |(put, ended)| {

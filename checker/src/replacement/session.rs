@@ -6,7 +6,7 @@
 //!
 //! **Exempt** are values that were written twice, and writes that the parent module exempts for another reason than
 //! their level. So is the value of a retried write, since the session may know only one attempt. A session's own blind
-//! write at a strict level is no such case: its last attempt covers the others.
+//! write at a strict level is not exempt: its last attempt covers the other attempts.
 //!
 //! A *case* is a read to which a rule applies. O(n log n), plus the pairs of siblings in each read.
 
@@ -39,7 +39,7 @@ fn check_key(key: &KeyHistory<'_>, rules: Rules<'_>, judgement: &mut Judgement) 
             && rules.binds(*index)
             && !rules.is_retried(*index)
     };
-    // For each process: from when on each of its writes precedes a call.
+    // For each process: each of its writes, with the time from which that write precedes a call.
     let mut own: BTreeMap<u64, Vec<(Nanos, usize)>> = BTreeMap::new();
     for (index, write) in writes(key).filter(|(index, _)| replaces(index)) {
         own.entry(write.process).or_default().push((end(write).saturating_add(1), index));

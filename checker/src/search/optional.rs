@@ -1,4 +1,4 @@
-//! Tasks that may never have taken effect: which of them need not be tried.
+//! Optional tasks, which may never have taken effect: finds those that the search need not try.
 //!
 //! A search tries optional tasks in every combination, so a few dozen that nobody saw, or that are all alike, would
 //! cost more than all the rest.
@@ -27,8 +27,8 @@ pub(super) fn elders<O: PartialEq>(tasks: &[Task<O>], optional: &[u32]) -> Vec<O
     elders
 }
 
-/// Positions of the tasks that somebody could miss: those with an end, and whatever these notice, directly or through
-/// others ([`Specification::notices`]).
+/// Returns the positions of the tasks that matter: the tasks with an end, and the tasks that those notice, directly or
+/// through others ([`Specification::notices`]).
 pub(crate) fn noticed<S: Specification>(specification: &S, tasks: &[Task<S::Operation>]) -> Vec<usize> {
     let (mut stays, mut others): (Vec<usize>, Vec<usize>) = (0..tasks.len()).partition(|&at| tasks[at].end.is_some());
     let mut asked = 0;

@@ -1,8 +1,8 @@
 //! Fewer operations that still have no order.
 //!
-//! A history that is linearizable stays so without operations that none of the others
-//! [notices](super::Specification::notices). So if what is left has no order, neither has the whole, and the violation
-//! is in what is left.
+//! A linearizable history stays linearizable without operations that none of the others
+//! [notices](super::Specification::notices). So if the remaining operations have no order, neither has the whole
+//! history, and the violation is among the remaining operations.
 
 use std::ops::Range;
 
@@ -100,7 +100,7 @@ where
         stays
     }
 
-    /// Tries without what nobody notices in a range of `kept`.
+    /// Repeats the search without those tasks in a range of `kept` that no other task notices.
     fn without(&self, range: Range<usize>, budget: &mut Budget<'_>) -> Removal {
         let rest = self.unnoticed(range);
         if rest.len() == self.kept.len() {

@@ -1,15 +1,15 @@
 //! Stranded tasks: those that could never be placed any more if the search left a state.
 //!
-//! A task that is not placed and needs a trait of the state is stranded when the state loses it and no task that is
-//! left provides it. With unique values this says at once that a value must not be overwritten while it has readers
-//! left; without it the search would find out only after everything that could come in between.
+//! An unplaced task that needs a trait of the state is stranded when the state loses the trait and no remaining task
+//! provides it. With unique values this rule says at once that a value must not be overwritten while it has readers
+//! left; without the rule the search would find out only after trying everything that could come in between.
 
 use super::{Specification, Task};
 use crate::history::Nanos;
 
 const NONE: u32 = u32::MAX;
 
-/// Counts what is needed and what is provided by tasks that are not placed.
+/// Counts, for each trait, the unplaced tasks that need the trait and those that provide it.
 #[derive(Debug)]
 pub(super) struct Stranded<T> {
     /// All traits that some task needs, ascending.
@@ -74,7 +74,8 @@ impl<T: Ord> Stranded<T> {
         }
     }
 
-    /// The least end of those that are stranded if no state has this trait any more; `None` if nobody is.
+    /// Returns the earliest end of the tasks that are stranded if no state has the trait `left` any more; `None` if no
+    /// task is stranded.
     pub(super) fn by_leaving(&self, left: &T) -> Option<Nanos> {
         let number = self.traits.binary_search(left).ok()?;
         if self.needed[number] == 0 || self.provided[number] > 0 {

@@ -1,14 +1,15 @@
 //! The live siblings of a key that takes eventual writes too.
 //!
-//! The state is the set of live values. An operation of the linearizable level treats it as a register does: it
-//! replaces all of it, and a cas compares all of it. An eventual put replaces what its context covered and leaves the
-//! rest beside it.
+//! The state is the set of live values. An operation of the linearizable level treats the set as a register: a put
+//! replaces the whole set, and a cas compares the whole set. An eventual put replaces the values that its context
+//! covered and leaves the others as siblings.
 //!
-//! What a context covered was there before: a value that somebody replaced is never put, or back, afterwards. Unless it
-//! was put more than once: a write that was tried again may come back.
+//! A value that a context covered was there before: a replaced value is never put, and never comes back, afterwards.
+//! The exception is a value that was put more than once: a retried write may come back.
 //!
-//! A blind write that reads before each try may cover something else each time, and a history lists only the sum. Those
-//! values are *uncertain* until another write replaces them: they may show or not. [`crate::replacement`] judges them.
+//! A blind write that reads before each attempt may cover other values each time, and a history lists only their union.
+//! Those values are *uncertain* until another write replaces them: they may show or not. [`crate::replacement`] checks
+//! them.
 //!
 //! Real time orders everything, except two eventual writes: neither coordinator need have heard of the other. And an
 //! eventual write that was not acknowledged by a strict quorum has no end: nobody knows when, or whether, it arrives.
@@ -20,15 +21,16 @@ use crate::search::Specification;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants say what their fields are")]
 pub enum MultiValueOperation {
-    /// Returned all that was live.
+    /// A read that returned all live values.
     Read(Seen),
     /// Replaced everything; `None` is a delete.
     Put(Option<ValueId>),
-    /// Replaced exactly `expect`.
+    /// A cas that replaced exactly `expect`.
     Cas { expect: Seen, value: ValueId },
-    /// Found something else than exactly this: a failed cas that does not say what.
+    /// A failed cas that found something other than exactly these values, and does not say what.
     Other(Seen),
-    /// Replaced what its context covered, ascending; `None` is a delete. `repeated`: it is one of several tries.
+    /// An eventual put that replaced the values that its context `covered` (ascending). A `value` of `None` is a
+    /// delete. `repeated` says that the put is one of several attempts.
     EventualPut { value: Option<ValueId>, covered: Box<[ValueId]>, repeated: bool },
     /// One of several attempts of a put, which replaced any part of `covered` (ascending). A `value` of `None` is a
     /// delete.
@@ -38,9 +40,9 @@ pub enum MultiValueOperation {
 /// The state of a multi-value register: the live values, and the values that were covered before they were put.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Siblings {
-    /// Ascending.
+    /// The live values, ascending.
     live: Vec<ValueId>,
-    /// Values that contexts named and that were not put up to now: so they never may be. Ascending.
+    /// The values that contexts have named but that were not put so far, and so may never be put. Ascending.
     gone: Vec<ValueId>,
     /// The live values that may have been replaced. Ascending.
     uncertain: Vec<ValueId>,
@@ -115,8 +117,9 @@ impl Specification for MultiValue {
         matches!(operation, MultiValueOperation::Read(_) | MultiValueOperation::Other(_))
     }
 
-    /// Puts whose values nobody names are noticed only by who says what was *not* there. In an order of all, some such
-    /// value is live from the first of them until a linearizable put replaces everything, so nobody looks in between.
+    /// Puts whose values no operation names are noticed only by an operation that says what was *not* there. In an
+    /// order of all operations, some such value is live from the first of those puts until a linearizable put replaces
+    /// everything, so no operation observes the key in between.
     fn notices(&self, other: &MultiValueOperation, missing: &MultiValueOperation) -> bool {
         let put = match missing {
             MultiValueOperation::Read(_) | MultiValueOperation::Other(_) => return false,

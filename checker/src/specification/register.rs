@@ -10,13 +10,13 @@ pub type Held = Option<ValueId>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants say what their fields are")]
 pub enum RegisterOperation {
-    /// Returned this. A failed cas that says what it observed is such a read.
+    /// A read that returned this value. A failed cas that says what it observed is such a read.
     Read(Held),
     /// Put this; absence is a delete.
     Write(Held),
-    /// Replaced `expect` by `value`.
+    /// A cas that replaced `expect` by `value`.
     Cas { expect: Held, value: Held },
-    /// Found something else than this: a failed cas that does not say what.
+    /// A failed cas that found something other than this value, and does not say what.
     Other(Held),
 }
 

@@ -1,4 +1,5 @@
-//! Key by key: the exact check, and the search for what that leaves open.
+//! Decides linearizability key by key: first the exact check, then the search for the keys that the exact check leaves
+//! open.
 
 use std::collections::BTreeSet;
 
@@ -11,21 +12,21 @@ use crate::search::{Answer, Budget, Exhausted, Specification, Task, noticed, sea
 use crate::specification::multi_value::{MultiValue, MultiValueOperation};
 use crate::specification::register::{Held, Register, RegisterOperation};
 
-/// Judges every operation of a history as if it had promised linearizability.
+/// Checks every operation of a history as if its level had promised linearizability.
 ///
 /// # Panics
-/// If the history has 2^32 operations or more, or its numbers are not of its names.
+/// The history has 2^32 operations or more, or uses an id that is not in its `Names`.
 pub fn check(history: &History, limits: &Limits) -> Report {
     check_with(history, limits, Scope::Everything, &mut || true)
 }
 
-/// Judges what the levels of a history's operations promise.
+/// Checks a history for the linearizability that the levels of its operations promise.
 pub fn check_promises(history: &History, limits: &Limits) -> Report {
     check_with(history, limits, Scope::Promises, &mut || true)
 }
 
-/// Judges a history, for as long as `keep_going` says so: it is asked before every key and from time to time within a
-/// search, so the caller may look at a clock. What was not judged by then is undecided.
+/// Checks a history for as long as `keep_going` returns true. `keep_going` is called before every key and from time to
+/// time within a search, so the caller may look at a clock. Keys that were not checked by then are undecided.
 pub fn check_with(history: &History, limits: &Limits, scope: Scope, keep_going: &mut dyn FnMut() -> bool) -> Report {
     let promises = |operation: &Operation| Promise::of(history, operation) == Promise::Linearizable;
     let is_judged = |operation: &Operation| {
@@ -62,7 +63,7 @@ struct Key<'a> {
     limits: &'a Limits,
     scope: Scope,
     key: KeyId,
-    /// Positions in the history.
+    /// The positions of the key's operations in the history.
     operations: &'a [u32],
 }
 
@@ -142,7 +143,7 @@ impl Key<'_> {
         let (value, tries) = (operation.action.written(), tries(operation));
         let strict = operation.level.is_some() && Promise::of(self.history, operation) == Promise::Strict;
         let end = task(operation, ()).end.filter(|_| strict && tries == 1);
-        // A blind put that is tried again replaces nothing, unless it reads first or follows a session.
+        // A retried blind put replaces nothing, unless the put reads first or follows a session.
         let has_context = operation.detail.as_ref().is_some_and(|detail| detail.context || detail.shown.is_some());
         let level = operation.level.map(|level| split_session(self.history.names.word_text(level)));
         let is_uncertain =
@@ -184,8 +185,8 @@ impl Key<'_> {
 /// The maximum number of attempts of one write that enter an order. More would only cost time.
 const TRIES_MAX: usize = 4;
 
-/// How often a write may have been applied: once for each dot, where the history tells them, else once for each
-/// sending.
+/// Returns how often a write may have been applied: once for each dot, where the history lists the dots, and otherwise
+/// once for each attempt.
 fn tries(operation: &Operation) -> usize {
     let Some(detail) = operation.detail.as_deref() else { return 1 };
     let sendings = detail.attempts.map_or(1, |again| usize::try_from(again).unwrap_or(usize::MAX).saturating_add(1));

@@ -26,7 +26,7 @@ impl Report {
 
 /// A report with the texts of its history.
 ///
-/// `Display` says it in words, with a drawing for each of the first violations. `Serialize` gives an object:
+/// `Display` gives the report in words, with a drawing for each of the first violations. `Serialize` gives an object:
 ///
 /// ```json
 /// {"verdict":"violation","operations":4,

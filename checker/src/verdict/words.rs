@@ -14,7 +14,7 @@ impl Violation {
     }
 }
 
-/// Says what happened, as `Display`.
+/// Describes a broken rule in one sentence, through `Display`.
 pub(super) struct Sentence<'a> {
     pub(super) history: &'a History,
     pub(super) rule: &'a Rule,
@@ -131,7 +131,7 @@ impl Sentence<'_> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Tense {
-    /// "process 1 wrote x"
+    /// The past tense, as in "process 1 wrote x".
     Past,
     /// "process 1 had already written x"
     Perfect,
