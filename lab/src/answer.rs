@@ -1,4 +1,5 @@
-//! What a client was told, in one form for all operations. Benchmarks, comparisons and stories record this.
+//! The answer that a client got, in one form for all operations. Benchmarks, comparisons and stories record answers in
+//! this form.
 
 use bytes::Bytes;
 use quorate_client::{Cas, Changed, Error, Fate, Read, Token, Written};
@@ -40,13 +41,13 @@ pub struct Answer {
     pub values_omitted: bool,
     /// The version that was read or made, if the level has versions.
     pub token: Option<Token>,
-    /// The name of the operation, if it was a write.
+    /// The operation id, if the operation was a write.
     pub op: Option<OpId>,
     /// How often an acknowledged put was sent again.
     pub retries: u32,
     /// The node that answered, unless the operation failed.
     pub coordinator: Option<NodeId>,
-    /// How many replicas its level needed, unless the operation failed.
+    /// The number of replicas that the operation's level needed, unless the operation failed.
     pub needed: Option<u8>,
     /// The report on each replica's part in the operation, if known.
     pub replicas: Vec<ReplicaReport>,
@@ -68,7 +69,7 @@ impl Answer {
         }
     }
 
-    /// The answer for what a call of the Rust client returned.
+    /// Converts the result of a call of the Rust client into an answer.
     pub(crate) fn of<'a, T>(result: &'a Result<T, Error>) -> Self
     where
         Self: From<&'a T>,

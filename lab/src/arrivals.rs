@@ -2,8 +2,8 @@
 //! earlier operations.
 //!
 //! **Promise.** The times follow from the seed: as many as the rate says, anywhere in the window, so that operations
-//! meet by chance as they do in a Poisson process. Every client has its own schedule. One that is held up makes up for
-//! it as fast as it can, and one that fails fast takes no work from the others: the shares of what succeeded are those
+//! meet by chance as they do in a Poisson process. Every client has its own schedule. A client that is held up catches
+//! up as fast as it can, and a client that fails fast takes no work from the others. So the success rates are those
 //! that callers would have seen.
 //!
 //! The runtime's timers are too coarse to begin an operation of less than a millisecond on time, so a thread says when
@@ -18,7 +18,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::Semaphore;
 
-/// How long the thread sleeps at least: an operation begins at most about that much late, which its latency includes.
+/// The shortest sleep of the scheduling thread. An operation begins at most about this much late, and its latency
+/// includes that delay.
 const NAP: Duration = Duration::from_micros(200);
 
 /// The schedule of all clients.
@@ -30,11 +31,12 @@ pub(crate) struct Arrivals {
     thread: Option<JoinHandle<()>>,
 }
 
-/// Operation `k` of all is due `offsets[k]` after the begin, and belongs to client `k` modulo their number.
+/// The due times of all operations. Operation `k` is due `offsets[k]` after `begin`, and belongs to client `k` modulo
+/// the number of clients.
 #[derive(Clone, Debug)]
 struct Schedule {
     begin: Instant,
-    /// Ascending.
+    /// The time from `begin` to each operation, ascending.
     offsets: Arc<[Duration]>,
     clients: usize,
 }

@@ -1,6 +1,7 @@
 //! A bank: clients move money between accounts, and one sums all accounts. The sum must never change.
 //!
-//! Every transaction is recorded for the checker. At the end the clients die wherever they are.
+//! Every transaction is recorded for the checker. At the end the clients are killed, even in the middle of a
+//! transaction.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,13 +18,13 @@ use tokio::time::sleep;
 
 use crate::cluster::{Cluster, ClusterError};
 
-/// Most accounts of one transaction. A sum of more would hold up the transfers.
+/// The most accounts that one transaction reads. A sum over more accounts would hold up the transfers.
 const ACCOUNTS_AT_ONCE: usize = 128;
 
 /// The initial balance of each account.
 pub const BALANCE: i64 = 100;
 
-/// How long a fault lasts, and the calm after it.
+/// How long a fault lasts, and how long the calm after the fault lasts.
 const FAULT: Duration = Duration::from_secs(3);
 
 /// Pause of a client after a failure, and of the one who sums.
@@ -49,7 +50,7 @@ pub struct Plan {
 pub struct Report {
     /// Every transaction.
     pub history: Vec<Transaction>,
-    /// How long each committed transfer took, with all its tries.
+    /// How long each committed transfer took, including all its attempts.
     pub transfers: Vec<Duration>,
     /// The sums of all accounts, one for each time that they were summed.
     pub sums: Vec<i64>,
@@ -108,7 +109,7 @@ impl Teller {
         u64::try_from(self.begin.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// Commits a transaction that writes these keys. `did` says what it has read and written.
+    /// Commits and records a transaction that writes `keys`. `did` returns the transaction's reads and writes.
     async fn record(
         &self,
         commit: Commit,
@@ -207,7 +208,7 @@ impl Teller {
 /// Kills, pauses and cuts off one node after the other, and ends with a whole cluster. `tell` is told each fault.
 ///
 /// # Errors
-/// A node does not do what it is told.
+/// A node cannot be killed, paused, cut off or brought back.
 pub async fn break_things(
     cluster: &mut Cluster,
     duration: Duration,
@@ -238,7 +239,8 @@ pub async fn break_things(
     Ok(())
 }
 
-/// How long it takes until no node knows of a key that is held or undecided. None if that is longer than `within`.
+/// Returns how long it takes until no node knows of a key that is held or undecided, or `None` if that takes longer
+/// than `within`.
 pub async fn released(client: &Client, within: Duration) -> Option<Duration> {
     let since = Instant::now();
     while since.elapsed() < within {

@@ -5,19 +5,19 @@
 //! counts answered operations only. Every answer to a read is checked; a store that answers fast and wrongly is found
 //! out.
 //!
-//! **Who takes part.** A [`Target`] is one worker's access to the store. [`load`] writes every key once, [`run()`]
-//! measures one [`Plan`], both against the same [`Ledger`], which knows what was sent and acknowledged.
+//! **Who takes part.** A [`Target`] is one worker's access to the store. [`load`] writes every key once, and [`run()`]
+//! measures one [`Plan`]. Both use the same [`Ledger`], which knows the writes that were sent and acknowledged.
 //!
 //! ```text
 //!   workload::Operations -> worker -> Target -> answer -> verify (Ledger) -> Tally
 //!   Arrivals, in an open loop ^                     `----> History, if wanted
 //! ```
 //!
-//! The generator is meant to share a machine with what it measures, so an operation costs it one small value, one small
-//! answer, two clock reads, one histogram slot and one atomic word.
+//! The load generator is meant to share a machine with the store, so an operation costs the generator only one small
+//! value, one small answer, two clock reads, one histogram slot and one atomic word.
 //!
-//! A compare-and-set expects what its worker knows last of the key, by token and by value in turn; a worker that knows
-//! nothing of the key reads it first.
+//! A compare-and-set expects the key's state that its worker saw last, by token and by value in turn. A worker that
+//! knows nothing of the key reads the key first.
 //!
 //! **Deliberately missing.** Deletes, and writes with a context. Verification judges single reads; orders of several
 //! operations are for a checker of the history.

@@ -1,11 +1,12 @@
-//! A cluster of real node processes on this machine, and what can be done to them.
+//! A cluster of real node processes on this machine, and the faults that can be injected into it.
 //!
-//! **Promise.** A [`Cluster`] that exists was up: every node served and saw all others. Whatever way it goes, by
+//! **Promise.** A [`Cluster`] that exists was up: every node served and saw all others. However the cluster ends, by
 //! [`Cluster::shutdown`], by drop, by a panic, or because this process is killed, no node process stays. A temporary
-//! directory goes with the cluster unless this process is killed.
+//! directory is removed with the cluster unless this process is killed.
 //!
-//! **Who takes part.** The nodes are processes of the `quorate` binary. How they are is asked over the ordinary client
-//! service, and faults are made over the admin service; nothing is shared with them but their configuration files.
+//! **Who takes part.** The nodes are processes of the `quorate` binary. Their status is read over the ordinary client
+//! service, and faults are injected over the admin service; nothing is shared with the nodes but their configuration
+//! files.
 //!
 //! **Rules**
 //! - *Upon start*: take ports, write a configuration per node, start all, wait until each answers, set the cluster's
@@ -76,9 +77,9 @@ pub use spec::{BucketSpec, ClusterSpec, Dir, Facts};
 use home::Home;
 use process::{Launch, Process};
 
-/// Most nodes of a local cluster: each is a process with its own store and threads.
+/// The most nodes of a local cluster. Each node is a process with its own store and threads.
 const NODES_MAX: u16 = 32;
-/// How often a new cluster is started if somebody else takes its ports.
+/// How often the start of a new cluster is tried if another process takes the cluster's ports.
 const STARTS_MAX: usize = 4;
 /// Longest that a graceful shutdown of the whole cluster may take before the nodes are killed.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(5);
@@ -101,7 +102,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts all nodes, and returns when they see each other.
+    /// Starts all nodes, and returns when the nodes see each other.
     ///
     /// # Errors
     /// [`ClusterError`] when a node does not come up. No process remains then, nor a temporary directory.
@@ -161,12 +162,12 @@ impl Cluster {
             }
         }
         let count = self.spec.nodes;
-        // The lost ports stay reserved until the new ports are, so they are not taken again.
+        // The lost ports stay reserved until the new ports are reserved, so that the lost ports are not chosen again.
         self.ports = Reservation::take(Ports::Free, count).map_err(|source| ClusterError::Ports { count, source })?;
         self.configure()
     }
 
-    /// Everything but the processes.
+    /// Prepares everything that a cluster needs, except its processes.
     fn prepare(spec: ClusterSpec) -> Result<Self, ClusterError> {
         let home = Home::open(&spec.dir)?;
         let facts = home.agree(&spec)?;
@@ -192,8 +193,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Gives every node its port, and writes the configurations, in which all of them stand. If members have changed,
-    /// the configurations stay: each names the members that there were when its node was new.
+    /// Gives every node its port, and writes the configurations, each of which lists all nodes. If the members have
+    /// changed, the configurations are left as they are: each names the members that there were when its node was new.
     fn configure(&mut self) -> Result<(), ClusterError> {
         for (node, port) in self.nodes.values_mut().zip(self.ports.ports()) {
             node.address = format!("127.0.0.1:{port}");
@@ -232,10 +233,12 @@ impl Cluster {
         NodeId(self.home.names().max().map_or(1, |last| last.0 + 1))
     }
 
-    /// Lets a new node join the running cluster. Returns when it answers and sees the others; keys go on moving to it.
+    /// Lets a new node join the running cluster. Returns when the node answers and sees the others; rebalancing to the
+    /// node is still going on then.
     ///
     /// # Errors
-    /// [`ClusterError`] when a node has or had this name, none runs, there are too many, or it does not come up.
+    /// [`ClusterError`] when a node has or had this name, no node runs, there are too many nodes, or the new node does
+    /// not come up.
     pub async fn join(&mut self, id: NodeId) -> Result<(), ClusterError> {
         self.join_in(id, None).await
     }
@@ -340,13 +343,13 @@ impl Cluster {
         &self.faults.regions
     }
 
-    /// The network of its clients.
+    /// Returns the network that the cluster's clients use.
     pub(crate) fn sides(&self) -> &Sides {
         &self.sides
     }
 
-    /// A client of the cluster. One in a region is as far from other regions as the nodes there, and is cut off with
-    /// them.
+    /// Returns a builder for a client of the cluster. A client in a region is as far from other regions as that
+    /// region's nodes, and is cut off together with those nodes.
     pub fn client_in(&self, region: Option<Region>) -> ClientBuilder {
         let client = Client::builder().seeds(&self.seeds());
         let Some(region) = region else { return client };
@@ -358,10 +361,10 @@ impl Cluster {
         &self.faults
     }
 
-    /// How a node is, asked over a connection of its own.
+    /// Asks a node for its status, over a new connection.
     ///
     /// # Errors
-    /// [`ClusterError::Silent`] if it does not answer at once.
+    /// [`ClusterError::Silent`] if the node does not answer at once.
     pub async fn status(&self, id: NodeId) -> Result<Status, ClusterError> {
         let node = self.node(id)?;
         link::status(&Tcp, &node.address, &self.facts.cluster).await.map_err(|source| ClusterError::Silent {
@@ -379,12 +382,12 @@ impl Cluster {
         process.kill().map_err(node.failed())
     }
 
-    /// Stops a node with SIGSTOP: its connections stay, it says nothing. Returns when none of its threads runs any
-    /// more; the other nodes notice by time-out.
+    /// Pauses a node with SIGSTOP: the node's connections stay open, and it sends nothing. Returns when none of its
+    /// threads runs any more; the other nodes notice by time-out.
     ///
     /// # Errors
-    /// [`ClusterError::NotRunning`], [`ClusterError::UnknownNode`]; [`ClusterError::NotPaused`] when it takes longer
-    /// than the specification's patience.
+    /// [`ClusterError::NotRunning`], [`ClusterError::UnknownNode`]; [`ClusterError::NotPaused`] when pausing takes
+    /// longer than the specification's time-out, `patience`.
     pub async fn pause(&mut self, id: NodeId) -> Result<(), ClusterError> {
         let within = self.spec.patience;
         let node = self.node_mut(id)?;
@@ -393,7 +396,7 @@ impl Cluster {
         if has_stopped { Ok(()) } else { Err(ClusterError::NotPaused { node: id, within }) }
     }
 
-    /// Lets a paused node go on, and tells it the faults that were made meanwhile.
+    /// Resumes a paused node, and sends the node the faults that were injected during the pause.
     ///
     /// # Errors
     /// As [`Cluster::pause`], and [`ClusterError::Faults`].
@@ -404,10 +407,11 @@ impl Cluster {
         self.tell_faults().await
     }
 
-    /// Stops a node with SIGTERM, also a paused one, and waits until it has ended.
+    /// Stops a node with SIGTERM, even a paused node, and waits until its process has ended.
     ///
     /// # Errors
-    /// [`ClusterError::NotStopped`] when it takes longer than the specification's patience; it runs on then.
+    /// [`ClusterError::NotStopped`] when stopping takes longer than the specification's time-out, `patience`. The node
+    /// keeps running then.
     pub async fn terminate(&mut self, id: NodeId) -> Result<ExitStatus, ClusterError> {
         let within = self.spec.patience;
         let node = self.node_mut(id)?;
@@ -422,7 +426,7 @@ impl Cluster {
     /// Returns when the node answers, and when it and every running node that can reach it see each other as up.
     ///
     /// # Errors
-    /// [`ClusterError`] when it does not come back; if it still runs then, it may come back later.
+    /// [`ClusterError`] when the node does not come back. If its process still runs then, the node may come back later.
     pub async fn restart(&mut self, id: NodeId) -> Result<(), ClusterError> {
         if self.node(id)?.life() != Life::Dead {
             self.terminate(id).await?;
@@ -433,13 +437,13 @@ impl Cluster {
         self.wait_until_connected_to(id).await
     }
 
-    /// Starts a dead node again on its own data, never as a new one, and waits for nothing: it may not serve for a
-    /// while. One that is not dead is left alone.
+    /// Starts a dead node again on its own data, never as a new node, and does not wait: the node may not serve for a
+    /// while. A node that is not dead is left alone.
     pub fn start_again(&mut self, id: NodeId) -> Result<(), ClusterError> {
         if self.node(id)?.life() == Life::Dead { self.spawn(id, false, None) } else { Ok(()) }
     }
 
-    /// Cuts every link between nodes of different groups, and mends all other cuts. A node in no group keeps its links.
+    /// Cuts every link between nodes of different groups, and heals all other cuts. A node in no group keeps its links.
     ///
     /// # Errors
     /// As [`Cluster::change_faults`], like all that follow.
@@ -453,7 +457,7 @@ impl Cluster {
         self.wait_until_noticed_cut(region).await
     }
 
-    /// Puts two regions, written `eu-us`, a round trip apart. Healing does not undo it.
+    /// Sets the round trip between two regions, written `eu-us`. Healing does not undo this setting.
     pub async fn set_round_trip(&mut self, pair: &str, round_trip: Duration) -> Result<(), ClusterError> {
         self.change_faults(|faults| Ok(faults.regions.set_round_trip(pair, round_trip)?)).await
     }
@@ -463,13 +467,13 @@ impl Cluster {
         self.change_faults(|faults| faults.one_way(from, to)).await
     }
 
-    /// Makes every message that a node sends to other nodes arrive that much later; zero ends it.
+    /// Delays every message that a node sends to other nodes by `delay`. A delay of zero ends the fault.
     pub async fn slow(&mut self, node: NodeId, delay: Duration) -> Result<(), ClusterError> {
         self.node(node)?;
         self.change_faults(|faults| faults.slow(node, delay)).await
     }
 
-    /// Puts two nodes a round trip apart, half of it in each direction.
+    /// Sets the round trip between two nodes. Each direction takes half of the time.
     pub async fn latency(&mut self, pair: Pair, round_trip: Duration) -> Result<(), ClusterError> {
         self.change_faults(|faults| faults.latency(pair, round_trip)).await
     }
@@ -489,8 +493,8 @@ impl Cluster {
         .await
     }
 
-    /// Stops all nodes, by SIGTERM as far as they obey within a few seconds, and removes a temporary directory; unless
-    /// other processes use the data of nodes in it, which are told then.
+    /// Stops all nodes, by SIGTERM as far as they obey within a few seconds, and removes a temporary directory. If
+    /// other processes use the data of nodes in that directory, the directory stays and those processes are returned.
     ///
     /// # Errors
     /// [`ClusterError::File`] if the directory cannot be removed. None of our processes is left in any case.
@@ -548,7 +552,8 @@ impl Cluster {
         join_all(telling).await.into_iter().collect()
     }
 
-    /// Starts a node; with `init` as one that may have lost nothing, because it never had anything.
+    /// Starts a node's process. With `init` the node starts as a new node, which cannot have lost any data because it
+    /// never had any.
     fn spawn(&mut self, id: NodeId, init: bool, join: Option<&str>) -> Result<(), ClusterError> {
         let ids = self.ids();
         let Self { spec, nodes, faults, .. } = self;

@@ -1,8 +1,8 @@
 //! Comparing levels: the same work under the same faults, once per level.
 //!
-//! **Promise.** Everything random follows from the seed: operations, and which fault is made where and when. What is
-//! written down is what clients did and saw, on one clock; nothing here judges it. A fault counts only if its effect
-//! was seen.
+//! **Promise.** Everything random follows from the seed: operations, and which fault is injected where and when. The
+//! history records what clients did and saw, on one clock; this module does not check the history. A fault counts only
+//! if its effect was seen.
 //!
 //! **Who takes part.** Clients live beside nodes, in turn, as applications do: in a partition a client is on the side
 //! of its node.

@@ -1,7 +1,7 @@
 //! Lines of a history: one JSON object per operation, for checkers.
 //!
-//! `docs/lab/history-format.md` says what each member means. Nothing here judges anything: whoever runs a workload
-//! writes down what was done and seen, and others judge it.
+//! `docs/lab/history-format.md` says what each member means. This module checks nothing: whoever runs a workload
+//! records what was done and seen, and the checker examines the record.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,12 +18,13 @@ use crate::answer::{Answer, Ending};
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
     Read,
-    /// `shown`: the values of the read whose context the write used.
+    /// A write. `shown` holds the values of the read whose context the write used.
     Write {
         value: String,
         shown: Option<Vec<String>>,
     },
-    /// `by_token`: the store compared the version that `expect` was read with, not the values.
+    /// A compare-and-set. `by_token` says that the store compared the version that `expect` was read with, not the
+    /// values.
     Cas {
         value: String,
         expect: Vec<String>,
@@ -150,7 +151,7 @@ pub(crate) fn header_line(header: &impl Serialize) -> Vec<u8> {
     line
 }
 
-/// Adds a line to what is to be written.
+/// Appends a JSON line to the buffer `piece`.
 pub(crate) fn append(piece: &mut Vec<u8>, line: &impl Serialize) {
     serde_json::to_writer(&mut *piece, line).expect("plain values go into memory");
     piece.push(b'\n');

@@ -1,4 +1,4 @@
-//! The levels of a client that measures: that of reads, that of writes, and whether it has a session.
+//! The levels of a measuring client: the level of reads, the level of writes, and whether the client has a session.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +18,8 @@ pub struct Levels {
     pub read: ScopedLevel,
     /// The level of writes.
     pub write: ScopedLevel,
-    /// Whether each client has a session, which promises that it reads its own writes and never goes back.
+    /// Whether each client has a session, which promises that the client reads its own writes and never sees older data
+    /// than before.
     pub session: bool,
 }
 
@@ -28,25 +29,25 @@ impl Levels {
     /// Parses one level that applies to both reads and writes.
     ///
     /// # Errors
-    /// [`InvalidLevel`], also for two levels.
+    /// [`InvalidLevel`] if the text is no level, or names two levels.
     pub fn same(text: &str) -> Result<Self, InvalidLevel> {
         let (level, session) = split_session(text);
         Ok(Self { session, ..level.parse::<ScopedLevel>()?.into() })
     }
 
-    /// Refuses a level that reads or writes cannot have, or that is impossible with so many home replicas.
+    /// Refuses a level that reads or writes cannot have, or that is impossible with `replicas` replicas.
     pub fn check(self, replicas: u8) -> Result<(), InvalidLevel> {
         self.read.base().needed(Access::Read, replicas)?;
         self.write.base().needed(Access::Write, replicas).map(drop)
     }
 
-    /// Refuses a level that names a region in which none of these nodes is.
+    /// Refuses a level that names a region which contains none of `nodes`.
     pub fn check_regions(self, nodes: &BTreeMap<NodeId, Region>) -> Result<(), RegionError> {
         let mut named = [self.read, self.write].into_iter().filter_map(|level| level.scope().region());
         named.try_for_each(|region| RegionError::check(region, nodes))
     }
 
-    /// The levels of a client in this region. `local_quorum` then names it, as the checker needs.
+    /// Returns the levels of a client in `region`. `local_quorum` then names the region, as the checker needs.
     #[must_use]
     pub fn in_region(self, region: Option<Region>) -> Self {
         let [read, write] = [self.read, self.write].map(|level| match (level.scope(), region) {
@@ -56,15 +57,15 @@ impl Levels {
         Self { read, write, ..self }
     }
 
-    /// The level at which keys are written before the measurement: that of writes, or `quorum` where it would be
-    /// weaker, so that all levels begin with keys that everybody has.
+    /// Returns the level at which keys are written before the measurement: the level of writes, or `quorum` if that
+    /// level is weaker, so that all levels begin with keys that everybody has.
     pub fn for_loading(self, replicas: u8) -> ScopedLevel {
         let needed = |level: Level| level.needed(Access::Write, replicas).unwrap_or(0);
         if needed(self.write.base()) >= needed(Level::Quorum) { self.write } else { Level::Quorum.into() }
     }
 
-    /// Whether a read that begins after an acknowledged write must show it, with so many home replicas: by overlapping
-    /// quorums.
+    /// Returns whether, with `replicas` replicas, the quorums overlap, so that a read that begins after an acknowledged
+    /// write must show the write.
     pub fn overlaps(self, replicas: u8) -> bool {
         if self.read.scope().bound().is_some() {
             return self.write == Level::All;

@@ -33,7 +33,7 @@ pub struct Contest {
 pub enum Against {
     /// An operation of the other store.
     Rival(&'static str),
-    /// Another operation of ours.
+    /// Another operation of Quorate.
     Ours(&'static str),
 }
 
@@ -47,7 +47,8 @@ pub const CONTESTS: [Contest; 9] = [
     Contest { ours: "put@linearizable(lin_only bucket)", against: Against::Rival("put"), target: 1.2 },
     Contest { ours: "cas@linearizable", against: Against::Rival("cas"), target: 2.0 },
     Contest { ours: "cas@linearizable(lin_only bucket)", against: Against::Rival("cas"), target: 2.0 },
-    // One key has one order: what its coordinator does not do in one round waits for the next.
+    // One key has one order: operations that the key's coordinator does not handle in one round wait for the next
+    // round.
     Contest { ours: "cas@linearizable(one key)", against: Against::Ours("cas@linearizable"), target: 0.33 },
 ];
 
@@ -63,22 +64,23 @@ pub enum RivalError {
     Missing { op: &'static str, stderr: String },
 }
 
-/// Ends the command and all that it started when the measurement is given up.
+/// Kills the command, and all processes that the command started, when the measurement is given up.
 struct Group(Option<Pid>);
 
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
-            // An error means that all of it has ended already.
+            // An error means that the whole process group has ended already.
             let _ = killpg(group, Signal::SIGKILL);
         }
     }
 }
 
-/// Runs the command by the shell until it ends, and reads its rows.
+/// Runs the command in the shell until it ends, and reads the rows that it prints.
 ///
 /// # Errors
-/// [`RivalError`] if it fails, or measures nothing that can be compared. Dropping the future kills the command.
+/// [`RivalError`] if the command fails, or measures nothing that can be compared. Dropping the future kills the
+/// command.
 pub async fn measure(command: &str) -> Result<Vec<Row>, RivalError> {
     let mut shell = std::process::Command::new("sh");
     shell.arg("-c").arg(command).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
@@ -118,7 +120,7 @@ pub struct Comparison {
     /// The row with which ours is compared, if that was measured. For another of our operations, this is the first
     /// round, holding the mean of all rounds.
     pub rival: Option<Row>,
-    /// Our mean over its throughput.
+    /// Our mean throughput divided by the throughput that it is compared against.
     pub ratio: Option<f64>,
     /// Least ratio that was aimed at.
     pub target: f64,

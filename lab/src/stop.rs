@@ -4,7 +4,7 @@ use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The signals that ask this process to stop. From its making on they do nothing else.
+/// The signals that ask this process to stop. Once this value is created, those signals have no other effect.
 #[derive(Debug)]
 pub struct StopSignals {
     interrupt: Signal,

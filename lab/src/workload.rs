@@ -33,7 +33,7 @@ pub struct Workload {
     pub keys: u64,
     /// The distribution that decides which keys are popular.
     pub distribution: Distribution,
-    /// Reads, writes and compare-and-sets.
+    /// The proportions of reads, writes and compare-and-sets.
     pub mix: Mix,
     /// Length of each value; at least [`VALUE_BYTES_MIN`].
     pub value_bytes: usize,
@@ -43,7 +43,7 @@ impl Workload {
     /// The operations of one worker: endless, and different for each worker.
     ///
     /// # Panics
-    /// If there is no key.
+    /// The workload has no keys.
     pub fn operations(&self, worker: Writer) -> Operations {
         assert!(self.keys > 0, "a workload has keys");
         let seed = self.seed.wrapping_add(u64::from(worker.0).wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -126,7 +126,7 @@ mod tests {
         assert_ne!(first(&workload(7), 3), first(&workload(7), 4));
     }
 
-    /// Frozen: a changed generator silently makes old seeds mean something else.
+    /// The operations are frozen, because a changed generator silently makes old seeds mean something else.
     #[test]
     fn the_first_operations_of_a_seed_are_frozen() {
         let shown: Vec<String> =

@@ -24,11 +24,11 @@ use crate::workload::{KeyNumber, Stamp, Writer};
 /// Buffered lines are handed over for writing when they reach this many bytes.
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// The history could not be written. What was written before is still there.
+/// The history could not be written. The lines written before the error are still there.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write the history {}", path.display())]
 pub struct HistoryError {
-    /// The file.
+    /// The path of the history file.
     pub path: PathBuf,
     /// The error of the operating system.
     pub source: io::Error,
@@ -71,12 +71,13 @@ impl History {
         })
     }
 
-    /// Asks for the cluster version, on which the promises depend. The header names it, if this user may know it.
+    /// Asks for the cluster version, on which the promises depend. The header names the version, if this user is
+    /// allowed to read it.
     pub async fn with_version_of(self, client: ClientBuilder) -> Self {
         Self { cluster_version: cluster_version(client).await, ..self }
     }
 
-    /// Writes the first line, which says what the run was.
+    /// Writes the header line, which describes the run.
     pub fn header(&self, seed: u64, levels: &[Levels], cluster: &str) {
         let levels: Vec<String> = levels.iter().map(Levels::to_string).collect();
         self.write(&header_line(&Header {
@@ -89,7 +90,7 @@ impl History {
         }));
     }
 
-    /// Ends the history.
+    /// Flushes and closes the history file.
     ///
     /// # Errors
     /// [`HistoryError`] if anything could not be written; the first such error counts.
@@ -99,7 +100,8 @@ impl History {
         file.and_then(|mut file| file.flush()).map_err(|source| HistoryError { path, source })
     }
 
-    /// Keeps the first error for [`History::finish`]: a worker cannot do anything about it.
+    /// Appends bytes to the file. The first error is kept for [`History::finish`], because a worker cannot do anything
+    /// about it.
     fn write(&self, piece: &[u8]) {
         let mut file = self.file.lock();
         if let Ok(writer) = file.as_mut()
@@ -133,7 +135,7 @@ impl<'a> Recorder<'a> {
             process: u64::from(self.process),
             key: std::str::from_utf8(&key).expect("our keys are text"),
             level: &self.level,
-            // Siblings are left out: a register cannot have them.
+            // Siblings are left out, because a register cannot have siblings.
             observed: line.observed.filter(|observed| observed.0.len() <= 1),
             attempts: (answer.retries > 0).then_some(answer.retries),
             ..line

@@ -1,4 +1,4 @@
-//! What a worker knows of a key: what its next compare-and-set expects.
+//! What a worker knows of each key, which is what the worker's next compare-and-set expects.
 
 use bytes::Bytes;
 use quorate_client::{Expect, Token};

@@ -1,4 +1,4 @@
-//! What to measure.
+//! The plan of a benchmark: what to measure.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ pub struct Plan {
     pub level: Levels,
     /// How the workers share the keys.
     pub sharing: Sharing,
-    /// How fast.
+    /// How fast the workers send operations.
     pub pace: Pace,
     /// Operations that begin in this time at the start are verified but not counted.
     pub warm_up: Duration,

@@ -33,11 +33,11 @@ pub struct Row {
     /// Latency that one of a thousand operations exceeds, in microseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub p999_us: Option<u64>,
-    /// The longest time that any caller was without an answer in that measurement, whatever it asked for, in
+    /// The longest time that any caller waited for an answer during the measurement, over all kinds of operation, in
     /// microseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_max_us: Option<u64>,
-    /// Operations that failed.
+    /// The number of operations that failed.
     pub failed: u64,
     /// The number of failed operations that may have had an effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -29,7 +29,7 @@ pub struct Report {
     pub level: Levels,
     /// Workers, each with one operation at a time.
     pub clients: usize,
-    /// How long operations were counted.
+    /// The length of the time in which operations were counted.
     pub duration: Duration,
     /// The results for each kind of operation in the mix.
     pub operations: Vec<(Operation, Tally)>,
@@ -43,7 +43,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Answered operations a second.
+    /// Returns the answered operations per second.
     pub fn per_second(&self, tally: &Tally) -> f64 {
         let answered = u32::try_from(tally.ok).map_or(f64::from(u32::MAX), f64::from);
         answered / self.duration.as_secs_f64()
@@ -54,13 +54,13 @@ impl Report {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{failed} of {keys} keys could not be written before the measurement")]
 pub struct LoadError {
-    /// Keys whose write failed.
+    /// The number of keys whose write failed.
     pub failed: u64,
     /// The number of all keys.
     pub keys: u64,
 }
 
-/// Writes every key once. The targets share the work; they are the writers `0..targets` of the ledger.
+/// Writes every key once. The targets share the work, and are the writers `0..targets` of the `Ledger`.
 ///
 /// # Errors
 /// [`LoadError`] if a write failed; the others were done nevertheless.
@@ -90,7 +90,7 @@ pub async fn load<T: Target>(
     }
 }
 
-/// Measures. Each target is one worker, in a task of its own.
+/// Runs one measurement. Each target is one worker, in a task of its own.
 pub async fn run<T: Target>(
     plan: &Plan,
     replicas: u8,
@@ -109,7 +109,8 @@ pub async fn run<T: Target>(
                 Part { sharing: plan.sharing, index: index as u64, of: clients as u64, keys: plan.workload.keys };
             let mut worker = Worker::new(&plan, replicas, writer, target, &ledger, history.as_deref());
             if plan.sharing == Sharing::Apart && worker.known.is_some() {
-                // What a compare-and-set expects is not looked up on the way.
+                // Read the keys first, so that a compare-and-set need not look up its expected state during the
+                // measurement.
                 for key in part.all() {
                     worker.get(key).await;
                 }
@@ -219,7 +220,7 @@ impl Part {
     }
 }
 
-/// One operation that is over.
+/// An operation that has ended.
 struct Done {
     ending: Ending,
     returned: Instant,

@@ -1,4 +1,4 @@
-//! Counting: how often what came of an operation, and how long it took.
+//! The tally of a benchmark: how many operations had each outcome, and how long they took.
 
 use hdrhistogram::Histogram;
 
@@ -20,7 +20,7 @@ pub struct Tally {
     pub ok: u64,
     /// Compare-and-sets that were answered and changed nothing.
     pub conflicts: u64,
-    /// Operations that failed without effect.
+    /// The number of operations that failed without effect.
     pub not_applied: u64,
     /// Operations that failed and may have had an effect.
     pub unknown: u64,

@@ -1,4 +1,4 @@
-//! What is measured: something that reads, writes, and compares and sets one key.
+//! The target of a benchmark: a store that can read, write, and compare-and-set one key.
 
 use std::future::Future;
 
@@ -12,13 +12,13 @@ use crate::level::Levels;
 pub trait Target: Send + 'static {
     /// Reads a key.
     fn get(&mut self, key: Bytes) -> impl Future<Output = Answer> + Send;
-    /// Writes a key without having read it.
+    /// Writes a key blindly, without having read the key.
     fn put(&mut self, key: Bytes, value: Bytes) -> impl Future<Output = Answer> + Send;
-    /// Writes a key if it is as expected.
+    /// Writes a key if the key matches `expect`.
     fn cas(&mut self, key: Bytes, expect: Expect, value: Bytes) -> impl Future<Output = Answer> + Send;
 }
 
-/// One worker's access through the Rust client, which it may share with other workers.
+/// One worker's access to the store through the Rust client. Several workers may share the client.
 #[derive(Clone, Debug)]
 pub struct ClientTarget {
     bucket: Bucket,
@@ -26,7 +26,7 @@ pub struct ClientTarget {
 }
 
 impl ClientTarget {
-    /// A worker at a level. If the level has sessions, the worker gets its own.
+    /// Creates a worker's target at a level. If the level has sessions, the worker gets its own session.
     pub fn new(bucket: Bucket, level: Levels) -> Self {
         let bucket = if level.session { bucket.session(&Session::new()) } else { bucket };
         Self { bucket, level }

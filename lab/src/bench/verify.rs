@@ -1,6 +1,6 @@
 //! Checking what reads return, while the load runs.
 //!
-//! **Promise.** A [`Violation`] is never a false alarm; what cannot be judged is let pass.
+//! **Promise.** A [`Violation`] is never a false alarm: a read that cannot be checked passes.
 //!
 //! - *Upon every read*: each value is whole, was written to this very key, and by a write that had been sent. Values of
 //!   other runs are held to the first two.
@@ -10,8 +10,8 @@
 //! - *Upon a write whose outcome is unknown*: the second rule is not applied to its key any more. It may take effect at
 //!   any time, and then replaces newer values, as a write that has read nothing does.
 //!
-//! A value of any other writer is let pass: it may have replaced the acknowledged one. Full judgement needs the history
-//! and a checker; this is what can be had for one atomic word per key.
+//! A value of any other writer passes, because it may have replaced the acknowledged value. A full check needs the
+//! history and a checker; this module checks what one atomic word per key allows.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -49,13 +49,13 @@ pub struct Ledger {
     run: u32,
     /// Writers below this were finished before the others began.
     first_active: u16,
-    /// Per writer, the sequence of its last write.
+    /// For each writer, the sequence number of its last write.
     sent: Vec<AtomicU64>,
     /// Per key, a write that was acknowledged; see [`Acknowledged`].
     acknowledged: Vec<AtomicU64>,
 }
 
-/// A writer and a sequence in one word, so that they change together.
+/// A writer and a sequence number in one word, so that both change atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Acknowledged(u64);
 
@@ -79,7 +79,8 @@ impl Acknowledged {
 }
 
 impl Ledger {
-    /// A new run. Writers `0..finished` load the keys and are finished before writers `finished..writers` begin.
+    /// Creates the record of a new run. Writers `0..finished` load the keys and are finished before writers
+    /// `finished..writers` begin.
     ///
     /// # Panics
     /// If there are more keys than memory can address.
@@ -99,13 +100,13 @@ impl Ledger {
         Writer(self.first_active + u16::try_from(index).expect("fewer workers than writers"))
     }
 
-    /// The next write of a writer; only the writer itself calls this, before it sends.
+    /// Returns the stamp of a writer's next write. Only the writer itself calls this, before it sends the write.
     pub(super) fn next(&self, writer: Writer, key: KeyNumber) -> Stamp {
         let sequence = self.sent[usize::from(writer.0)].fetch_add(1, Ordering::AcqRel) + 1;
         Stamp { run: self.run, writer, sequence, key }
     }
 
-    /// A write was acknowledged.
+    /// Records that a write was acknowledged.
     pub(super) fn acknowledge(&self, stamp: &Stamp) {
         let word = Acknowledged::word(stamp.writer, stamp.sequence);
         let judged = |old| (old != Acknowledged::UNJUDGED).then_some(word);
@@ -132,7 +133,7 @@ impl Ledger {
         stamp.run != self.run || sent.is_some_and(|last| stamp.sequence <= last.load(Ordering::Acquire))
     }
 
-    /// Whether `found` was certainly there before `acknowledged`, and cannot have replaced it.
+    /// Returns whether `found` was certainly there before `acknowledged`, and so cannot have replaced `acknowledged`.
     fn is_older(&self, found: &Stamp, acknowledged: &Stamp) -> bool {
         let same_writer = found.writer == acknowledged.writer && found.sequence < acknowledged.sequence;
         let finished = found.writer.0 < self.first_active && acknowledged.writer.0 >= self.first_active;

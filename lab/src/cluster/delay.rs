@@ -10,10 +10,11 @@ use tokio::time::{Instant, sleep_until};
 
 /// Most bytes that are read at once.
 const PIECE_BYTES_MAX: usize = 16 * 1024;
-/// Most pieces on their way in one direction. Then the sender waits, as for a full TCP window.
+/// The most pieces in flight in one direction. Beyond that the sender waits, as for a full TCP window.
 const PIECES_MAX: usize = 1_024;
 
-/// Delays each piece by what `one_way` says when it is sent. If one end closes, so does the other.
+/// Wraps a stream so that each piece is delayed by the time that `one_way` returns when the piece is sent. If one end
+/// closes, so does the other.
 pub(super) fn delayed(far: Stream, one_way: impl Fn() -> Duration + Send + Sync + 'static) -> Stream {
     let (near, line) = duplex(PIECE_BYTES_MAX);
     tokio::spawn(async move {
@@ -26,7 +27,7 @@ pub(super) fn delayed(far: Stream, one_way: impl Fn() -> Duration + Send + Sync 
     Box::new(near)
 }
 
-/// Carries one direction, until it has ended and all has arrived.
+/// Forwards one direction of the stream, until that direction has ended and all its bytes have arrived.
 async fn carry(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,

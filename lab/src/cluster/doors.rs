@@ -23,7 +23,8 @@ pub struct Doors {
 }
 
 impl Doors {
-    /// Takes the ports that lie `offset` behind the well-known ones, if they are free; otherwise any.
+    /// Reserves the ports that lie `offset` above the well-known ones, if those ports are free; otherwise any free
+    /// ports.
     pub(super) fn take(offset: Option<u16>, reserved: &mut Reservation) -> io::Result<Self> {
         let mut take = |base: u16| {
             let wish = offset.map_or(Ports::Free, |offset| Ports::PreferredBase(base + offset));

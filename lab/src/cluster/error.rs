@@ -13,7 +13,8 @@ use super::link::LinkError;
 use super::regions::RegionError;
 use super::spec::Facts;
 
-/// Why a cluster of processes failed. Unless it says otherwise, the cluster is as it was and can be used on.
+/// Why an operation on a cluster of processes failed. Unless the variant says otherwise, the cluster is unchanged and
+/// can still be used.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum ClusterError {
@@ -46,12 +47,12 @@ pub enum ClusterError {
     /// A node did not stop on SIGTERM. It still runs.
     #[error("{node} did not stop within {within:?} of SIGTERM")]
     NotStopped { node: NodeId, within: Duration },
-    /// A node did not stop on SIGSTOP. It will, and counts as paused.
+    /// A node did not pause on SIGSTOP in time. The node will pause later, and counts as paused.
     #[error("{node} still runs {within:?} after SIGSTOP")]
     NotPaused { node: NodeId, within: Duration },
     #[error("there is no {node}; the nodes are {}", nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "))]
     UnknownNode { node: NodeId, nodes: Vec<NodeId> },
-    /// A new node needs a name that no node has had: others would take it for the one that they know.
+    /// A new node needs a name that no node has had: the other nodes would mistake it for the node that they know.
     #[error("the name {node} is taken, or was; {free} is free")]
     Taken { node: NodeId, free: NodeId },
     #[error("no node runs that could let {node} in")]
@@ -66,7 +67,7 @@ pub enum ClusterError {
     InvalidFault(#[from] InvalidFault),
     #[error(transparent)]
     Region(#[from] RegionError),
-    /// A node could not be told its faults. It is told again with the next fault.
+    /// The faults could not be sent to a node. They are sent again with the next fault.
     #[error("cannot set the faults of {node}")]
     Faults { node: NodeId, source: LinkError },
 }
@@ -91,7 +92,7 @@ impl LogTail {
         Self { lines }
     }
 
-    /// Whether the node has ended because somebody else listens on its address.
+    /// Returns whether the node has ended because another process listens on the node's address.
     pub(crate) fn says_port_is_taken(&self, address: &str) -> bool {
         let text: Vec<&str> = self.lines.iter().flat_map(|line| line.split_whitespace()).collect();
         text.join(" ").contains(&format!("cannot listen on {address}; is another process using it?"))

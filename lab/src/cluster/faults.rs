@@ -1,7 +1,7 @@
-//! What is broken between the nodes, as one value.
+//! The faults between the nodes, as one value.
 //!
 //! **Promise.** [`FaultState`] holds every fault of the whole cluster, and [`FaultState::of`] is all that one node must
-//! be told. So a node that was away is told the same as one that was there when the fault was made.
+//! be told. So a node that was unreachable is told the same as a node that was reachable when the fault was injected.
 //!
 //! - *Upon a partition*: links between different groups are cut, both ways; earlier cuts are forgotten. A node in no
 //!   group keeps all its links, which makes it a bridge.
@@ -35,7 +35,7 @@ impl Pair {
     /// The pair of two nodes, whichever comes first.
     ///
     /// # Errors
-    /// [`InvalidFault::Itself`] if they are one node.
+    /// [`InvalidFault::Itself`] if `a` and `b` are the same node.
     pub fn new(a: NodeId, b: NodeId) -> Result<Self, InvalidFault> {
         if a == b {
             return Err(InvalidFault::Itself { node: a });
@@ -94,7 +94,7 @@ pub struct FaultState {
     /// The links that are cut, each as sender and receiver.
     cuts: BTreeSet<(NodeId, NodeId)>,
     slow: BTreeMap<NodeId, Duration>,
-    /// Round trips.
+    /// The round trip that is set for each pair of nodes.
     latency: BTreeMap<Pair, Duration>,
     skew_ms: BTreeMap<NodeId, i64>,
     geography: BTreeMap<Pair, Duration>,
@@ -111,7 +111,8 @@ impl FaultState {
     /// Cuts every link between nodes of different groups.
     ///
     /// # Errors
-    /// [`InvalidFault`]; nothing has changed then.
+    /// [`InvalidFault`] if there are fewer than two groups, a group is empty, or a node is in two groups. Nothing has
+    /// changed then.
     pub fn partition(&mut self, groups: &[BTreeSet<NodeId>]) -> Result<(), InvalidFault> {
         if groups.len() < 2 || groups.iter().any(BTreeSet::is_empty) {
             return Err(InvalidFault::OneSided);
@@ -132,7 +133,7 @@ impl FaultState {
     /// Loses every message from one node to another; the other direction stays.
     ///
     /// # Errors
-    /// [`InvalidFault::Itself`]; nothing has changed then.
+    /// [`InvalidFault::Itself`] if `from` and `to` are the same node. Nothing has changed then.
     pub fn one_way(&mut self, from: NodeId, to: NodeId) -> Result<(), InvalidFault> {
         Pair::new(from, to)?;
         self.cuts.insert((from, to));
@@ -142,7 +143,7 @@ impl FaultState {
     /// Cuts every link between a region and the others.
     ///
     /// # Errors
-    /// [`InvalidFault::Region`]; nothing has changed then.
+    /// [`InvalidFault::Region`] if the region is unknown, or is the only region. Nothing has changed then.
     pub fn cut_off(&mut self, region: Region) -> Result<(), InvalidFault> {
         self.regions.check(region)?;
         let border = self.border(region);
@@ -164,7 +165,7 @@ impl FaultState {
         self.regions.members(region).all(|own| self.cuts.contains(&(own, node)) && self.cuts.contains(&(node, own)))
     }
 
-    /// Delays every message that `node` sends to other nodes; zero ends it.
+    /// Delays every message that `node` sends to other nodes. A delay of zero ends the fault.
     ///
     /// # Errors
     /// [`InvalidFault::TooSlow`] above a minute; nothing has changed then.
@@ -175,7 +176,7 @@ impl FaultState {
         Ok(())
     }
 
-    /// Puts two nodes `round_trip` apart, half of it in each direction.
+    /// Sets the round trip between two nodes. Each direction takes half of `round_trip`.
     ///
     /// # Errors
     /// [`InvalidFault::TooSlow`] above a minute; nothing has changed then.
@@ -185,7 +186,7 @@ impl FaultState {
         Ok(())
     }
 
-    /// Sets how far a node's wall clock is wrong; zero ends it.
+    /// Sets how far a node's wall clock is wrong. A skew of zero ends the fault.
     ///
     /// # Errors
     /// [`InvalidFault::TooSkewed`] above a year; nothing has changed then.
@@ -198,7 +199,7 @@ impl FaultState {
         Ok(())
     }
 
-    /// Mends every cut; delays and clocks stay as they are.
+    /// Heals every cut link; delays and clocks stay as they are.
     pub fn mend_cuts(&mut self) {
         self.cuts.clear();
     }

@@ -17,7 +17,7 @@ impl Cluster {
     /// Gives the default bucket a change feed of an hour.
     ///
     /// # Errors
-    /// The nodes have not agreed on it in time.
+    /// The nodes have not agreed on the change feed in time.
     pub async fn enable_feed(&self) -> Result<(), ClusterError> {
         let change = FeedChange { bucket: BucketName::default_bucket(), keep_ms: 3_600_000, nonce: rand::random() };
         let attempt = async |turn: usize| {

@@ -1,10 +1,10 @@
 //! The directory of a local cluster: one directory per node, and a description of the whole.
 //!
-//! A kept directory can be started from again. Its description guards against starting it as another cluster: nodes
-//! would refuse, or worse, look for their keys elsewhere.
+//! A cluster can be started again from a kept directory. The directory's description guards against starting it as
+//! another cluster: nodes would refuse, or worse, look for their keys elsewhere.
 //!
-//! **Promise.** A temporary directory goes with its cluster, and never under a process that uses it: every node holds a
-//! lock on its data ([`LOCK`]) for as long as it lives, also one that somebody has started again by hand.
+//! **Promise.** A temporary directory is removed with its cluster, but never while a process uses it: every node holds
+//! a lock on its data ([`LOCK`]) for as long as the node lives, even a node that somebody has started again by hand.
 //!
 //! - *Upon the end*: if such a lock is held, the directory stays, and belongs to whoever holds it from then on.
 //! - *Upon the next start of a temporary cluster*: directories whose cluster was killed are removed. It was killed if
@@ -25,9 +25,9 @@ use super::spec::{ClusterSpec, Dir, Facts};
 const DESCRIPTION: &str = "cluster.json";
 /// How the names of temporary directories begin.
 const PREFIX: &str = "quorate-";
-/// Locked by a cluster for as long as its temporary directory is its own.
+/// The file that a cluster keeps locked for as long as the cluster owns its temporary directory.
 const OWNED: &str = "temporary.lock";
-/// Within the data of a node: locked by its process, whose id it holds.
+/// The lock file in a node's data directory. The node's process locks the file, which holds the process id.
 const LOCK: &str = "lock";
 
 /// Where the nodes keep their data.
@@ -44,10 +44,10 @@ struct Temporary {
     _owned: File,
 }
 
-/// A process that is not the cluster's and uses the data of one of its nodes.
+/// A process that does not belong to the cluster but uses the data of one of the cluster's nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stranger {
-    /// The node.
+    /// The node whose data the process uses.
     pub node: NodeId,
     /// The id of the process, if the process has recorded it.
     pub process: Option<u32>,
@@ -146,7 +146,7 @@ impl Temporary {
     /// kept.
     fn leave(self) {
         let path = self.dir.keep();
-        // If it cannot be removed, a later sweep looks at the nodes' locks all the same.
+        // If the file cannot be removed, a later sweep still checks the nodes' locks.
         let _ = std::fs::remove_file(path.join(OWNED));
     }
 }
@@ -175,8 +175,8 @@ fn node_directories(path: &Path) -> impl Iterator<Item = (NodeId, PathBuf)> {
     entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())))
 }
 
-/// Removes the directories of clusters that were killed before they could do so. What cannot be looked at or removed
-/// stays.
+/// Removes the directories of clusters that were killed before they could clean up. A directory that cannot be
+/// inspected or removed stays.
 fn sweep(parent: &Path) {
     let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
     let ours = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX));
@@ -221,7 +221,7 @@ pub fn kept(dir: &Path) -> Option<Facts> {
     described(&dir.join(DESCRIPTION)).ok()
 }
 
-/// Turns what the operating system says of a path into an error.
+/// Returns a function that turns an I/O error about `path` into a `ClusterError`.
 pub(super) fn failed(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> ClusterError {
     let path = path.into();
     move |source| ClusterError::File { doing, path, source }

@@ -48,18 +48,18 @@ impl Node {
         self.doors.into_iter().flat_map(Doors::addresses).chain([self.address.clone()])
     }
 
-    /// How its process is. One that ended by itself counts as running until [`Cluster::check`](super::Cluster::check)
-    /// finds out.
+    /// Returns the state of the node's process. A process that ended by itself counts as running until
+    /// [`Cluster::check`](super::Cluster::check) finds out.
     pub fn life(&self) -> Life {
         self.process.as_ref().map_or(Life::Dead, Process::life)
     }
 
-    /// The id of its process, if there is one.
+    /// Returns the id of the node's process, if there is one.
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Process::pid)
     }
 
-    /// The directory of its data.
+    /// Returns the node's data directory.
     pub fn data_dir(&self) -> &Path {
         &self.files.data
     }
@@ -80,7 +80,7 @@ impl Node {
         self.process.as_mut().ok_or(ClusterError::NotRunning { node })
     }
 
-    /// Turns what the operating system says of its process into an error.
+    /// Returns a function that turns an I/O error about the node's process into a `ClusterError`.
     pub(super) fn failed(&self) -> impl Fn(std::io::Error) -> ClusterError + use<> {
         let node = self.id;
         move |source| ClusterError::Process { node, source }

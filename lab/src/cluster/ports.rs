@@ -4,7 +4,7 @@
 //! stay free while the node is down, and a reconnecting peer that is given that very port as its own would connect to
 //! itself.
 //!
-//! Each port is held by a listener until just before the nodes are started. Other clusters must not take it then,
+//! Each port is held by a listener until just before the nodes are started. Other clusters must not take the port then,
 //! or while its node is down. So a cluster also holds the UDP port of the same number, as a lock among processes.
 
 use std::io;
@@ -21,9 +21,9 @@ pub enum Ports {
 
 /// Lowest port that is ever taken unasked; below live too many well-known services.
 const FREE_FIRST: u16 = 15_000;
-/// Where Linux begins to number outgoing connections, unless it is told otherwise.
+/// The first port that Linux uses for outgoing connections by default.
 const OUTGOING_FIRST: u16 = 32_768;
-/// Where Linux says so.
+/// The file in which Linux gives the range of ports for outgoing connections.
 const OUTGOING_RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 
 /// Ports that belong to one cluster until this is dropped.
@@ -73,7 +73,7 @@ impl Reservation {
         (reservation.ports.len() == count).then_some(reservation)
     }
 
-    /// Keeps others as well.
+    /// Adds the ports of another reservation to this one.
     pub(crate) fn add(&mut self, mut others: Self) {
         self.ports.append(&mut others.ports);
         self.listeners.append(&mut others.listeners);
@@ -90,7 +90,7 @@ impl Reservation {
         self.ports.iter().max().map_or(FREE_FIRST, |last| last.saturating_add(1))
     }
 
-    /// Stops listening: the nodes are about to.
+    /// Closes the listeners, because the nodes are about to listen on these ports.
     pub(crate) fn hand_over(&mut self) {
         self.listeners.clear();
     }

@@ -6,7 +6,8 @@
 //!   stopped at that moment is the only member of its process group, which becomes orphaned: the kernel continues it
 //!   and sends SIGHUP.
 //!
-//! The group of its own also keeps a Ctrl-C in the terminal from the nodes: the starter decides when they end.
+//! A node's own process group also shields the node from a Ctrl-C in the terminal: the starter decides when the nodes
+//! end.
 //!
 //! Only processes that have not been reaped are ever signalled, so that their ids cannot have passed to somebody else.
 
@@ -28,14 +29,14 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// How the kernel spells the state of a thread that SIGSTOP has stopped.
 const STOPPED: char = 'T';
 
-/// How a node's process is.
+/// The state of a node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
     /// The process runs.
     Running,
     /// The process is stopped, as by SIGSTOP.
     Paused,
-    /// There is none.
+    /// The node has no process.
     Dead,
 }
 
@@ -51,9 +52,9 @@ pub(crate) struct Launch<'a> {
     pub(crate) faults: &'a Faults,
     /// The planted bug with which the node runs, if any.
     pub(crate) bug: Option<Defect>,
-    /// The data directory is new.
+    /// Whether the data directory is new.
     pub(crate) init: bool,
-    /// A member of the running cluster that lets it in.
+    /// A member of the running cluster through which the new node joins.
     pub(crate) join: Option<&'a str>,
 }
 
@@ -88,7 +89,7 @@ impl Process {
         for setting in launch.settings {
             command.arg("--set").arg(setting);
         }
-        // What the starter was told by QUORATE__SECTION__KEY is meant for it, not for each of its nodes.
+        // The starter's `QUORATE__SECTION__KEY` variables are meant for the starter, not for each of its nodes.
         for (name, _) in std::env::vars_os()
             .filter(|(name, _)| name.to_string_lossy().starts_with(quorate_config::ENVIRONMENT_PREFIX))
         {
@@ -111,8 +112,8 @@ impl Process {
         self.child.try_wait()
     }
 
-    /// SIGSTOP; returns when no thread runs any more, or when the process has ended. False: some thread still runs
-    /// after `within`; it stops as soon as the kernel lets it.
+    /// Sends SIGSTOP, and returns when no thread runs any more, or when the process has ended. Returns false if some
+    /// thread still runs after `within`; that thread stops as soon as the kernel lets it.
     pub(crate) async fn pause(&mut self, within: Duration) -> io::Result<bool> {
         let until = Instant::now() + within;
         self.signal(Signal::SIGSTOP)?;
@@ -140,7 +141,8 @@ impl Process {
         self.child.wait()
     }
 
-    /// SIGTERM, also to a stopped process. `None`: it has not ended by then and runs on.
+    /// Sends SIGTERM, even to a paused process, and waits for the exit. Returns `None` if the process still runs after
+    /// `within`.
     pub(crate) async fn terminate(&mut self, within: Duration) -> io::Result<Option<ExitStatus>> {
         let until = Instant::now() + within;
         self.signal(Signal::SIGTERM)?;
@@ -163,15 +165,15 @@ impl Process {
     }
 }
 
-/// Whether every thread of a process is stopped. The signal reaches them one by one, and one that waits for the disk
-/// later.
+/// Returns whether every thread of a process is stopped. The signal reaches the threads one by one, and reaches a
+/// thread that waits for the disk later.
 fn is_stopped(pid: u32) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten();
     // A thread whose state cannot be read has ended just now.
     threads.filter_map(|thread| state(&thread.ok()?.path())).all(|state| state == STOPPED)
 }
 
-/// The state of a process or thread, as the kernel spells it behind the name in `stat`.
+/// Returns the state of a process or thread: the letter that follows the name in the kernel's `stat` file.
 fn state(directory: &Path) -> Option<char> {
     let stat = std::fs::read(directory.join("stat")).ok()?;
     String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.chars().next()
@@ -179,7 +181,7 @@ fn state(directory: &Path) -> Option<char> {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // An error means that it has ended already; there is nobody to tell in any case.
+        // An error means that the process has ended already; there is nobody to tell in any case.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -14,8 +14,9 @@ const PLACES_MS: [u64; REPLICAS_MAX as usize] = [0, 40, 120, 160, 200, 240, 280]
 /// Longer than any way around the earth, and short enough for heartbeats.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
 
-/// Written `eu=3,us=3,ap=1`: each region has so many nodes, and a copy of every key on each. In `eu,us,ap` regions get
-/// three nodes while the limit on copies allows it, and the rest one. The default has no regions.
+/// The regions of a cluster, written `eu=3,us=3,ap=1`: each region has that number of nodes, and a copy of every key on
+/// each node. In `eu,us,ap` regions get three nodes while the limit on copies allows it, and the other regions get one.
+/// The default has no regions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegionSpec {
     /// The regions with their numbers of copies, in the order in which they were written.
@@ -26,7 +27,7 @@ pub struct RegionSpec {
     round_trips: BTreeMap<[Region; 2], Duration>,
 }
 
-/// Regions cannot be so.
+/// Why a specification of regions, or the name of a region, is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum RegionError {
@@ -47,7 +48,7 @@ pub enum RegionError {
 }
 
 impl RegionError {
-    /// Refuses a region in which none of these nodes is.
+    /// Refuses a region that contains none of `nodes`.
     pub fn check(region: Region, nodes: &BTreeMap<NodeId, Region>) -> Result<(), Self> {
         let known = BTreeSet::from_iter(nodes.values().copied());
         if known.contains(&region) { Ok(()) } else { Err(Self::Unknown { region, known }) }
@@ -92,7 +93,7 @@ impl RegionSpec {
         self.nodes.iter().filter(move |(_, of)| **of == region).map(|(node, _)| *node)
     }
 
-    /// Refuses a region that is none of these.
+    /// Refuses a region that the cluster does not have.
     pub fn check(&self, region: Region) -> Result<(), RegionError> {
         RegionError::check(region, &self.nodes)
     }
@@ -112,7 +113,8 @@ impl RegionSpec {
     /// Sets the round trip of a pair that is written `eu-us`. Names may have hyphens of their own.
     ///
     /// # Errors
-    /// [`RegionError`]; nothing has changed then.
+    /// [`RegionError`] if `pair` does not name two regions of the cluster, or the round trip is too long. Nothing has
+    /// changed then.
     pub fn set_round_trip(&mut self, pair: &str, round_trip: Duration) -> Result<(), RegionError> {
         let named = self.round_trips().find(|([a, b], _)| pair == format!("{a}-{b}") || pair == format!("{b}-{a}"));
         let ([a, b], _) =

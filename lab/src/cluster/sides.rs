@@ -1,8 +1,9 @@
-//! The clients' own network, in which a client is on the side of the node it lives beside, or in a region.
+//! The clients' own network, in which a client is in a region, or on the same side of a network partition as the node
+//! that it lives beside.
 //!
 //! **Promise.** While the sides are separate, nothing passes between a client and a node of another side, as if every
-//! packet between them were dropped; nobody is told. When they are joined everything goes on where it stood, as TCP
-//! does that sends again: nothing is lost, and nothing changes its place.
+//! packet between them were dropped; nobody is told. When the sides are joined, every stream continues where it
+//! stopped, as with TCP's retransmission: nothing is lost or reordered.
 //!
 //! **Who takes part.** Nodes cut the links among themselves; they know nothing of clients.
 //! Each client gets the [`Network`] of its home, and all of them follow one [`Sides`].
@@ -16,11 +17,12 @@
 //!   region has a link to it, it is on another side.
 //! - *Upon what was written before*: it is on its way and arrives. Its answer is read when the sides are joined.
 //!
-//! **Invariants.** Looking whether the way is free and asking to be woken is one step under one lock, so no change is
-//! missed. Each direction of a stream has one waker at most, which goes with it.
+//! **Invariants.** Checking whether the link is open and registering a waker is one step under one lock, so no change
+//! is missed. Each direction of a stream has at most one waker, which is dropped with that direction.
 //!
-//! **Deliberately missing.** One-way cuts, slow nodes and clocks: they are faults between nodes. An address that is
-//! none of the nodes' is with everybody, so clients must use the nodes' addresses as they stand in the topology.
+//! **Deliberately missing.** One-way cuts, slow nodes and clocks: those are faults between nodes. An address that
+//! belongs to no node is reachable from every side, so clients must use the nodes' addresses as they stand in the
+//! topology.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -113,7 +115,7 @@ impl Sides {
         change(&mut state);
         let waiting = std::mem::take(&mut state.waiting);
         drop(state);
-        // All of them: whoever is still separate waits again.
+        // Wake all waiters: a waiter that is still cut off waits again.
         waiting.into_values().for_each(Waker::wake);
     }
 
@@ -199,7 +201,7 @@ impl Gate {
         Self { sides: sides.clone(), home, node, number: state.gates }
     }
 
-    /// Ready while the way is free. Otherwise its last caller is woken when that may have changed.
+    /// Returns ready while the link is open. Otherwise the last caller is woken when the link may have opened.
     fn poll_open(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.sides.state();
         if !state.blocks(self.home, self.node) {
@@ -280,7 +282,7 @@ mod tests {
     const N2: NodeId = NodeId(2);
     const N3: NodeId = NodeId(3);
 
-    /// A network in which every call is answered at once; the far ends of its connections, in order.
+    /// A network in which every call is answered at once. It keeps the far ends of its connections, in order.
     #[derive(Debug, Default)]
     struct Ends(Mutex<Vec<DuplexStream>>);
 
@@ -456,7 +458,7 @@ mod tests {
         connecting.await.expect("connected");
     }
 
-    /// A network that parts the sides as soon as it is called.
+    /// A network that separates the sides as soon as a client connects through it.
     #[derive(Debug, Default)]
     struct Parting {
         inner: Ends,

@@ -30,7 +30,7 @@ pub enum Dir {
     Kept(PathBuf),
 }
 
-/// A bucket to declare. What is absent keeps the default of the configuration.
+/// A bucket to declare. A field that is `None` keeps the default of the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct BucketSpec {
     /// The bucket's name.
@@ -43,7 +43,7 @@ pub struct BucketSpec {
     pub siblings_max: Option<u32>,
     /// Whether writes may have seen nothing.
     pub blind_writes: Option<bool>,
-    /// Whether a replica syncs a write before it acknowledges it.
+    /// Whether a replica syncs a write before acknowledging the write.
     pub fsync_before_ack: Option<bool>,
     /// The kinds of write that the bucket accepts.
     pub write_mode: Option<WriteMode>,
@@ -69,9 +69,9 @@ pub struct ClusterSpec {
     pub ports: Ports,
     /// Whether the nodes also listen for Redis clients and HTTP.
     pub doors: bool,
-    /// Whether faults can be made. Latencies need it too.
+    /// Whether faults can be injected. Latencies need this setting too.
     pub enable_faults: bool,
-    /// The rule that every node breaks. The binary must have been built for it, with the feature `planted-bugs`.
+    /// The planted bug that every node has. The binary must have been built with the feature `planted-bugs`.
     pub bug: Option<Defect>,
     /// Home replicas per key; 3, or the number of nodes if there are fewer.
     pub replicas: Option<u8>,
@@ -85,7 +85,7 @@ pub struct ClusterSpec {
     pub latency: Vec<(Pair, Duration)>,
     /// The cluster's regions, as [`ClusterSpec::in_regions`] sets them.
     pub regions: RegionSpec,
-    /// How long starting, connecting and stopping may take before it counts as failed.
+    /// The time-out for starting, connecting and stopping.
     pub patience: Duration,
 }
 
@@ -127,7 +127,7 @@ impl ClusterSpec {
         }
     }
 
-    /// Home replicas per key: 3 if nothing else is asked for and there are as many nodes.
+    /// Returns the number of replicas per key. The default is 3, or the number of nodes if there are fewer.
     pub fn replicas(&self) -> u8 {
         let by_default = u8::try_from(self.nodes.min(3)).expect("at most 3");
         self.replicas.unwrap_or(by_default)
@@ -149,8 +149,8 @@ pub struct Facts {
     pub replicas: u8,
     /// Number of partitions, if it was not the default.
     pub partitions: Option<u16>,
-    /// The nodes and their addresses; none before the first start. They must listen there again: nodes know each other
-    /// by these addresses.
+    /// The nodes and their addresses; empty before the first start. The nodes must listen at the same addresses again,
+    /// because they know each other by these addresses.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub members: BTreeMap<NodeId, SocketAddr>,
     /// Whether nodes have joined or left since the founding.
@@ -162,7 +162,8 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// The facts of a new cluster with a name of its own, so that stray clients of another one are turned away.
+    /// Returns the facts of a new cluster. The cluster gets a random name, so that stray clients of another cluster are
+    /// turned away.
     pub(crate) fn of(spec: &ClusterSpec) -> Self {
         let cluster = format!("local-{:08x}", rand::random::<u32>());
         let (members, has_changed) = (BTreeMap::new(), false);

@@ -24,10 +24,10 @@ struct Expected {
 }
 
 impl Cluster {
-    /// Waits until all running nodes serve and every two of them that no fault separates see each other up.
+    /// Waits until all running nodes serve, and every two nodes that no fault separates see each other as up.
     ///
     /// # Errors
-    /// [`ClusterError`] when the specification's patience is at its end, or a process ended by itself.
+    /// [`ClusterError`] when the specification's time-out, `patience`, has passed, or a process ended by itself.
     pub async fn wait_until_connected(&mut self) -> Result<(), ClusterError> {
         self.retire_departed().await?;
         let running = self.running();
@@ -52,7 +52,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Lets go of nodes that run and that somebody has removed from the cluster: nobody will see them up.
+    /// Retires the running nodes that somebody has removed from the cluster: no node will see them as up.
     async fn retire_departed(&mut self) -> Result<(), ClusterError> {
         let running = self.running();
         let cluster = &self.facts.cluster;
@@ -138,10 +138,11 @@ impl Cluster {
         Ok(join_all(nodes.map(async |node| (node.id, link::status(&Tcp, &node.address, cluster).await))).await)
     }
 
-    /// Finds out whether a process has ended without being told to. Its node counts as dead from then on.
+    /// Finds out whether a process has ended without being told to. That process's node counts as dead from then on.
     ///
     /// # Errors
-    /// [`ClusterError::Exited`], once for each such process; [`ClusterError::Process`] if one cannot be looked at.
+    /// [`ClusterError::Exited`], once for each process that has ended by itself; [`ClusterError::Process`] if the state
+    /// of a process cannot be read.
     pub fn check(&mut self) -> Result<(), ClusterError> {
         for node in self.nodes.values_mut() {
             let ended = node.process.as_mut().map(Process::ended).transpose().map_err(node.failed())?;
@@ -164,7 +165,8 @@ impl Cluster {
 }
 
 impl Expected {
-    /// Whether the observer, if it is to see others up, serves and does so.
+    /// Returns whether the observer's status is as expected. An observer that is to see its peer as up must also be
+    /// serving.
     fn fits(&self, status: &Status) -> bool {
         let sees_up = status.peers.iter().any(|view| view.node == self.peer && view.up);
         let serves = status.refusal.is_none();

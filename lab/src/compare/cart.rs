@@ -1,8 +1,9 @@
-//! What a level keeps of shopping carts.
+//! The shopping cart workload: how many changes to carts a level keeps.
 //!
-//! Clients put items into a few carts, and take some of their own out again. Each does so twice: with a cart that is a
-//! hash, and with one that is a single value. That one is read and written back, as by a program that knows no
-//! siblings: blindly, or at `linearizable` by compare-and-set. At last the carts are read and the items counted.
+//! Clients put items into a few carts, and take some of their own items out again. Each client does so twice: with a
+//! cart that is a hash, and with a cart that is a single value. The single value is read and written back, as by a
+//! program that knows no siblings: blindly, or at `linearizable` by compare-and-set. Finally the carts are read and the
+//! items counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +34,7 @@ pub struct Kept {
     pub refused: u64,
     /// The number of changes whose outcome is unknown.
     pub unknown: u64,
-    /// Items that were put in, and are gone although nobody took them out.
+    /// The number of items that were put in, and are gone although nobody took them out.
     pub lost: u64,
     /// Items that were seen and taken out, and are there.
     pub back: u64,
@@ -45,7 +46,7 @@ pub struct Kept {
 /// The results of the cart workload at one level.
 #[derive(Clone, Debug, Serialize)]
 pub struct Carts {
-    /// The level.
+    /// The level at which the carts were changed.
     pub level: String,
     /// The results for carts that are hashes.
     pub hash: Kept,
@@ -75,10 +76,10 @@ struct Basket {
     items: BTreeMap<(String, u64), Item>,
 }
 
-/// Runs one level.
+/// Runs the shopping cart workload at one level.
 ///
 /// # Errors
-/// As [`run`](super::run()).
+/// Fails in the same cases as [`run`](super::run()).
 pub async fn run(
     plan: &Plan,
     level: Levels,
@@ -96,7 +97,8 @@ pub async fn run(
         let bucket = setup.observer.bucket(DEFAULT_BUCKET);
         let mut there = BTreeSet::new();
         for key in setup.keys.iter().flat_map(|key| [true, false].map(|is_hash| key_of(key, is_hash))) {
-            // The first brings all replicas to the same, the second decides what was left open.
+            // The first read brings all replicas to the same state; the second decides the operations that were left
+            // open.
             let read = async {
                 bucket.get(&key).level(Level::All).await.and(bucket.get(&key).level(Level::Linearizable).await)
             };

@@ -127,10 +127,10 @@ impl Worker {
         let written = answer.as_ref().ok();
         let (shown, context) = match how {
             Put::After(read) => (Some(read.values().map(text).collect()), Some(read.context())),
-            // The answer tells what one sending replaced. Another one may have replaced more.
+            // The answer tells what one attempt replaced. Another attempt may have replaced more.
             Put::Blind | Put::BlindUpdate => (None, written.filter(|it| it.sendings() == 1).map(Written::context)),
         };
-        // A linearizable write replaces all that is ordered before it, so its context does not matter.
+        // A linearizable write replaces all writes that are ordered before it, so the write's context does not matter.
         let context = context.filter(|_| self.level.write != Level::Linearizable);
         self.notes.push(Note {
             update: !matches!(how, Put::Blind),
@@ -182,7 +182,7 @@ impl Actor for Worker {
 
     async fn update(&mut self, key: usize, due: Instant) {
         let Some(read) = self.read(key, Some(due)).await else { return };
-        // When its write would have been called, had its read been on time.
+        // The time at which the update's write would have been called, had the read been on time.
         let due = self.notes.last().map(|read| due + read.returned.saturating_duration_since(read.called));
         if self.level.write != Level::Linearizable {
             let how = if self.blind_updates { Put::BlindUpdate } else { Put::After(&read) };

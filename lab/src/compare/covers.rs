@@ -1,11 +1,12 @@
 //! Which values a put replaced, found out from contexts.
 //!
-//! A put's context says which versions it had seen, a number for each; the answers to reads and puts say which value
-//! has which number. What is listed is the least that says it all: the values that none of the others had replaced
+//! A put's context says which versions the put had seen, by a number for each; the answers to reads and puts say which
+//! value has which number. Only the smallest sufficient set is listed: the values that none of the others had replaced
 //! already.
 //!
-//! A put that was sent again may have become two versions. Its value counts as replaced once all versions of it that
-//! anybody saw are. A history cannot say that only some are replaced, so nothing is said of a put that did so.
+//! A retried put may have become two versions. Its value counts as replaced once all its versions that anybody saw are
+//! replaced. A history cannot say that only some versions are replaced, so nothing is recorded for a put that replaced
+//! only some.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,7 +10,7 @@ use super::stage::StageError;
 use super::store::StoreError;
 use crate::cluster::ClusterError;
 
-/// There was nothing to measure. What clients could not do is never such an error.
+/// Why a comparison had nothing to measure. A failed operation of a client is never such an error.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum CompareError {

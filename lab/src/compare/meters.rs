@@ -16,7 +16,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::timeout;
 
-/// Time between two looks.
+/// The time between two readings of the nodes' metrics.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// A node that does not answer within this time is looked at the next time.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
@@ -34,19 +34,19 @@ const HINTS: &str = "quorate_hints_pending";
 pub(super) struct Counted {
     /// Messages between nodes, without heartbeats.
     pub(super) messages: Option<u64>,
-    /// Fsyncs.
+    /// The number of fsyncs of all nodes.
     pub(super) fsyncs: Option<u64>,
     /// How long messages travelled from a node to another, in nanoseconds, as far as the bounds of a histogram tell.
     out: Vec<u64>,
-    /// The way back.
+    /// How long messages travelled on the way back, in nanoseconds.
     back: Vec<u64>,
     /// How long a replica took to make a write durable.
     commits: Vec<u64>,
 }
 
 impl Counted {
-    /// The delays for a prediction. A replica acknowledges after its commit, so a random commit time is added to each
-    /// way back.
+    /// Returns the delays for a prediction. A replica acknowledges after its commit, so a random commit time is added
+    /// to the delay of each acknowledgement.
     pub(super) fn delays(&self, seed: u64) -> Delays {
         let Self { out, back, commits, .. } = self;
         let mut random = StdRng::seed_from_u64(seed);
@@ -69,19 +69,19 @@ impl Meters {
         Self { observer, last: BTreeMap::new(), grown: BTreeMap::new() }
     }
 
-    /// Looks for the first time: what was counted before does not count.
+    /// Reads the metrics for the first time. Anything counted before this call is ignored.
     pub(super) async fn begin(&mut self) {
         self.look().await;
         self.grown.clear();
     }
 
-    /// Adds what was counted since the last look.
+    /// Reads the metrics, and adds what was counted since the last reading.
     pub(super) async fn look(&mut self) {
         for (node, now) in texts(&self.observer).await {
             let now: BTreeMap<String, f64> = series(&now).map(|(name, value)| (name.to_owned(), value)).collect();
             let known = self.last.get(&node);
             for (name, value) in &now {
-                // What a node counted before anybody looked is not of this run.
+                // What a node counted before its first reading does not belong to this run.
                 let Some(known) = known else { break };
                 let before = known.get(name).copied().unwrap_or(0.0);
                 // A counter that went back began anew.
@@ -158,7 +158,7 @@ fn bound(series: &str) -> Option<u64> {
 /// Turns a histogram into samples: as many as the histogram counted, or fewer in proportion. Each sample lies in the
 /// middle of its bucket, on the scale of the bounds.
 ///
-/// `cumulated` has, by bound, how many were at or below it.
+/// `cumulated` gives, for each bound, the number of observations at or below that bound.
 fn samples(cumulated: &BTreeMap<u64, u64>) -> Vec<u64> {
     let total = cumulated.values().copied().max().unwrap_or(0);
     let every = total.div_ceil(SAMPLES_MAX).max(1);

@@ -1,8 +1,8 @@
 //! The clients' notes of their operations and results, and the history that follows from the notes.
 //!
-//! Notes are kept in memory and written when all is over, so that writing disturbs nobody, and because what a write
-//! covered can be told only then: its context says which versions it replaced, and the notes of other operations say
-//! which values those were.
+//! Notes are kept in memory and written when the run is over, so that writing disturbs nobody, and because the values
+//! that a write covered are known only then: the write's context says which versions it replaced, and the notes of
+//! other operations say which values those were.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub(super) struct Note {
     pub(super) dots: Vec<(String, Dot)>,
     /// The versions that a put had seen, if known.
     pub(super) seen: Option<Context>,
-    /// How often it was sent; 0 if that is not known.
+    /// The number of attempts of the operation; 0 if that is not known.
     pub(super) sendings: u32,
 }
 
@@ -92,7 +92,8 @@ pub(super) fn history(
 }
 
 impl Note {
-    /// How often a put was sent again, if it was. If its outcome is unknown: as often as a client can.
+    /// Returns how often a put was retried, if it was. For a put of unknown outcome this is the most retries that a
+    /// client can make.
     fn retries(&self) -> Option<u32> {
         match (&self.action, self.answer.ending) {
             (Action::Write { .. }, Ending::Unknown) if self.sendings == 0 => {

@@ -9,7 +9,7 @@ use crate::workload::{Distribution, KeyNumber, Mix, Operation, Workload, Writer}
 
 /// With inserts, one blind write out of this many is an insert.
 const INSERT_EVERY: u64 = 4;
-/// Most inserts of one level. Long runs make them rarer.
+/// The most inserts at one level. Long runs make inserts rarer.
 const INSERTS_MAX: u64 = 20_000;
 
 /// The plan of one comparison, which is the same for every level.
@@ -17,9 +17,9 @@ const INSERTS_MAX: u64 = 20_000;
 pub struct Plan {
     /// The seed of all random choices: operations, faults and predictions.
     pub seed: u64,
-    /// How long operations are due.
+    /// The length of the window in which operations are due.
     pub window: Duration,
-    /// Clients, each with one operation at a time. They live beside the nodes, in turn.
+    /// The number of clients, each with one operation at a time. The clients are placed beside the nodes, in turn.
     pub clients: u16,
     /// Number of keys.
     pub keys: u64,
@@ -39,8 +39,9 @@ pub struct Plan {
     /// Whether some blind writes go to new keys that nobody overwrites. Other stores do not say what a write replaced,
     /// so on a shared key the next write hides a lost one.
     pub inserts: bool,
-    /// Whether an operation is refused if its client cannot begin it within the deadline. Otherwise a store that hangs
-    /// during a fault answers the backlog afterwards, and looks more available than one that refuses at once.
+    /// Whether an operation is refused if its client cannot begin the operation within the deadline. Otherwise a store
+    /// that hangs during a fault answers the backlog afterwards, and looks more available than a store that refuses at
+    /// once.
     pub drops_late: bool,
     /// The prefix of all keys that are used in a store that already runs.
     pub prefix: String,
@@ -54,12 +55,12 @@ pub struct Plan {
 pub enum WhichCluster {
     /// A new cluster of local processes for each level, whose nodes take faults.
     Own(Box<ClusterSpec>),
-    /// A cluster that runs already, at these addresses. All levels use it, on keys of their own.
+    /// A cluster that is already running, at these addresses. All levels use this cluster, each with its own keys.
     Running { seeds: String },
 }
 
 impl Plan {
-    /// A prefix for one level. The store may have been compared on before, with the same values.
+    /// Returns a new key prefix for one level. An earlier comparison may have written the same values to the store.
     pub(super) fn unused_prefix(&self) -> String {
         format!("{}{:08x}:", self.prefix, rand::random::<u32>())
     }

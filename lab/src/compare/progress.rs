@@ -1,4 +1,4 @@
-//! How far a run has come, for whoever shows it.
+//! The progress of a run, for display.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -12,7 +12,7 @@ pub enum Phase {
     Starting,
     /// Every key is written once.
     Loading,
-    /// Operations are due, since then.
+    /// Operations have been due since this instant.
     Running(Instant),
     /// Faults are healed, and the nodes catch up on the work that the faults prevented.
     Mending,

@@ -34,9 +34,9 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// Runs one level, and writes its history to `file`. Returns what the checker needs beside that history.
 ///
 /// # Errors
-/// [`CompareError`] when there is no cluster to work on, or the file cannot be written. What clients could not do is no
-/// error: it is what is measured. [`CompareError::Stopped`] when it was asked to; faults of a running cluster are
-/// mended first.
+/// [`CompareError`] when there is no cluster to work on, or the file cannot be written. A failed operation of a client
+/// is no error: such failures are what is measured. [`CompareError::Stopped`] when the run was asked to stop; faults of
+/// a running cluster are healed first.
 pub async fn run(
     plan: &Plan,
     level: Levels,
@@ -48,7 +48,7 @@ pub async fn run(
     on(plan, level, place, (progress, stop), async |setup| trial::run(setup, plan, file, progress, stop).await).await
 }
 
-/// Does some work at one level, on a cluster that is started for it unless one runs.
+/// Runs `work` at one level, on a cluster that is started for the purpose unless a running cluster is given.
 pub(super) async fn on<T>(
     plan: &Plan,
     level: Levels,
@@ -76,7 +76,7 @@ pub(super) async fn on<T>(
     }
 }
 
-/// Where one level runs.
+/// The cluster and the clients with which one level runs.
 pub(super) struct Setup<'a> {
     pub(super) stage: Stage<'a>,
     level: Levels,

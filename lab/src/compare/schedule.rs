@@ -1,7 +1,7 @@
 //! Which faults are made when: the same for every level that is compared.
 //!
-//! **Promise.** A schedule is a function of what was asked for, the nodes, the window and a seed. Nothing reads a clock
-//! or draws randomness of its own. Whatever is in a schedule can be made, and lasts within the window.
+//! **Promise.** A schedule is a function of the requested faults, the nodes, the window and a seed. Nothing reads a
+//! clock or draws randomness of its own. Every fault in a schedule can be injected, and ends within the window.
 //!
 //! | idea | file |
 //! |---|---|
@@ -118,7 +118,7 @@ fn shared(target: &Target) -> &'static str {
     }
 }
 
-/// Decides when which fault is made, in order of their begin.
+/// Decides which fault is injected when. Returns the faults in the order in which they begin.
 ///
 /// # Errors
 /// [`ScheduleError`] if the faults cannot be made to these nodes within the window.
@@ -206,7 +206,7 @@ mod tests {
         plan(&faults(text), Nodes::plain(&nodes(count)), SECOND * seconds, 7).expect_err(text).to_string()
     }
 
-    /// Frozen: a changed schedule silently makes old seeds mean something else.
+    /// The schedule is frozen, because a changed schedule silently makes old seeds mean something else.
     #[test]
     fn the_schedule_of_a_seed_is_frozen() {
         let shown: Vec<String> = planned("partition,kill,slow", 20, 7).iter().map(Planned::to_string).collect();

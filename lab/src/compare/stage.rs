@@ -1,11 +1,12 @@
-//! Making faults while a workload runs, and proving that they took effect.
+//! Injects faults while a workload runs, and proves that the faults took effect.
 //!
-//! **Promise.** What a schedule says is done at its times, as far as it can be, and [`Made`] says of each fault when it
-//! was really made and mended, and by what it showed. A fault that could not be made or mended, or that nobody noticed,
-//! is never claimed to have taken effect; the others are made nevertheless.
+//! **Promise.** The faults of a schedule are injected at their times, as far as possible, and [`Made`] says of each
+//! fault when it was really injected and healed, and what evidence showed its effect. A fault that could not be
+//! injected or healed, or that nobody noticed, is never claimed to have taken effect; the other faults are injected
+//! nevertheless.
 //!
-//! **Who takes part.** Either a [`Cluster`] of our own processes, to which everything can be done, or a [`Running`]
-//! one, whose links and clocks can be broken if its nodes take faults. Clients follow a partition by their [`Sides`].
+//! **Who takes part.** Either a [`Cluster`] of our own processes, which can take every fault, or a [`Running`] cluster,
+//! whose links and clocks can be broken if its nodes accept faults. Clients follow a partition by their [`Sides`].
 //! Another store keeps the same schedule, with faults and evidence of its own ([`super::store`]).
 //!
 //! **Rules**
@@ -17,10 +18,11 @@
 //! - *Upon a node that ends by itself*: go on; [`Stage::mend`] says so.
 //! - *Upon mending*: resume, heal, start again whatever is dead, wait until all see each other.
 //!
-//! **Invariants.** The sides of the clients are parted no later than those of the nodes, and joined no sooner: a client
-//! never sees more than the node it lives beside. No partition outlives [`Stage::play`] for clients.
+//! **Invariants.** The sides of the clients are separated no later than those of the nodes, and joined no sooner: a
+//! client never sees more than the node that it lives beside. No partition outlives [`Stage::play`] for clients.
 //!
-//! **Deliberately missing.** Undoing what was made when [`Stage::play`] is dropped half-way: mend, and join the sides.
+//! **Deliberately missing.** Undoing the injected faults when [`Stage::play`] is dropped half-way. The caller must then
+//! heal the faults and join the sides.
 
 mod act;
 mod clock;
@@ -61,7 +63,7 @@ pub struct Made {
     pub took_effect: bool,
     /// The evidence of the fault's effect, as a sentence with the figure. Absent unless the fault took effect.
     pub effect: Option<String>,
-    /// Why it was not made or not mended, if so.
+    /// Why the fault was not injected or not healed, if so.
     pub trouble: Option<StageError>,
 }
 
@@ -86,17 +88,17 @@ impl<'a> Stage<'a> {
         Self { ground: Ground::Own(cluster), loss: None }
     }
 
-    /// A running cluster.
+    /// Creates a stage on a cluster that is already running.
     pub fn running(running: Running) -> Self {
         Self { ground: Ground::Running(Box::new(running)), loss: None }
     }
 
-    /// Another store. [`super::store::Store::permits`] says which faults it takes.
+    /// Creates a stage on another store. [`super::store::Store::permits`] says which faults that store accepts.
     pub(super) fn other(store: &'a mut Deployment) -> Self {
         Self { ground: Ground::Other(store), loss: None }
     }
 
-    /// Whether faults of these kinds can be made here, to be asked before anything begins.
+    /// Checks that faults of these kinds can be injected here. Call this before anything begins.
     pub fn permits(&self, kinds: impl IntoIterator<Item = FaultKind>) -> Result<(), StageError> {
         kinds.into_iter().try_for_each(|kind| match &self.ground {
             Ground::Running(_) if kind.needs_process() => Err(StageError::NotOurProcess { kind }),
@@ -109,8 +111,8 @@ impl<'a> Stage<'a> {
         })
     }
 
-    /// Makes and mends the faults at their times after `begin`. Returns what became of each, in the order of the
-    /// schedule, when the last one is mended.
+    /// Injects and heals the faults at their times after `begin`. When the last fault is healed, returns the outcome of
+    /// each fault, in the order of the schedule.
     pub async fn play(&mut self, schedule: &[Planned], begin: Instant, sides: &Sides) -> Vec<Made> {
         let mut acts: Vec<Act> = schedule.iter().map(|planned| Act::new(planned, begin)).collect();
         while let Some(next) = acts.iter().filter_map(|act| act.next(Instant::now())).min() {
@@ -138,7 +140,7 @@ impl<'a> Stage<'a> {
         self.loss.take().map_or(Ok(()), Err)
     }
 
-    /// Makes a fault. It may be made in part if that fails.
+    /// Injects a fault. After an error the fault may be in effect in part.
     async fn make(&mut self, target: &Target) -> Result<(), StageError> {
         match (&mut self.ground, target) {
             (Ground::Own(cluster), Target::Kill(node)) => Ok(cluster.kill(*node).map(drop)?),
@@ -148,7 +150,7 @@ impl<'a> Stage<'a> {
         }
     }
 
-    /// Mends one fault. A process that was killed may not serve for a while.
+    /// Heals one fault. A process that was killed may not serve for a while.
     async fn undo(&mut self, target: &Target) -> Result<(), StageError> {
         match (&mut self.ground, target) {
             (Ground::Own(cluster), Target::Kill(node)) => Ok(cluster.start_again(*node)?),
@@ -169,7 +171,7 @@ impl<'a> Stage<'a> {
         }
     }
 
-    /// Changes what is broken between the nodes, for a fault that is not done to a process.
+    /// Changes the faults between the nodes, for a fault that does not target a process.
     async fn change(
         &mut self,
         target: &Target,
@@ -191,7 +193,7 @@ impl<'a> Stage<'a> {
         View::of(self.cluster(), &self.addresses()).await
     }
 
-    /// Keeps in mind that a process has ended by itself, and counts all such nodes as dead.
+    /// Records that a process has ended by itself, and counts all such nodes as dead.
     fn notice_losses(&mut self) {
         let Ground::Own(cluster) = &mut self.ground else { return };
         let nodes = cluster.nodes().len();
@@ -215,7 +217,7 @@ impl<'a> Stage<'a> {
         }
     }
 
-    /// The nodes of Quorate that run, and where they listen.
+    /// Returns the addresses of the Quorate nodes that are running.
     fn addresses(&self) -> BTreeMap<NodeId, String> {
         match &self.ground {
             Ground::Own(cluster) => {

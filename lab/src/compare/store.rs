@@ -47,7 +47,7 @@ use request::Kind;
 
 /// Deadline of calls that are not measured.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Most nodes of one store. Canaries cost the square of it.
+/// The most nodes of one store. The cost of the canaries grows with the square of this number.
 const NODES_MAX: usize = 9;
 /// Longest reply that is read.
 const REPLY_BYTES_MAX: usize = 1 << 20;
@@ -78,7 +78,7 @@ impl Promise {
     }
 }
 
-/// One way to use a store: what a level is to Quorate.
+/// One way to use another store. A mode is to that store what a level is to Quorate.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Mode {
     /// The mode's name, as it stands after the colon of `--store`.
@@ -90,13 +90,13 @@ pub struct Mode {
 /// A store whose binary was found, or whose nodes answered.
 #[derive(Debug)]
 pub struct Store {
-    /// `valkey`, `redis`, `etcd`, or what an adapter says.
+    /// The store's name: `valkey`, `redis`, `etcd`, or the name that an adapter gives.
     pub name: String,
     /// The version that the store reports.
     pub version: Option<String>,
     /// The modes to compare, in order.
     pub modes: Vec<Mode>,
-    /// The number of its nodes.
+    /// The number of the store's nodes.
     pub nodes: usize,
     /// The addresses of the store's nodes, without logins, if the store already runs.
     pub running: Option<Vec<String>>,
@@ -115,7 +115,7 @@ impl Store {
     /// Looks for a store, and writes nothing to it. A store that does not run yet will have `nodes` nodes.
     ///
     /// # Errors
-    /// [`StoreError`] if its binary is missing, a node does not answer, or it has no such mode.
+    /// [`StoreError`] if the store's binary is missing, a node does not answer, or the store has no such mode.
     pub async fn find(request: &StoreRequest, nodes: usize) -> Result<Self, StoreError> {
         let mut store = match &request.kind {
             Kind::Valkey(endpoints) => valkey::find(&request.name, endpoints, nodes).await?,
@@ -131,7 +131,7 @@ impl Store {
         Ok(store)
     }
 
-    /// Refuses a kind of fault that cannot be done to it.
+    /// Refuses a kind of fault that cannot be injected into this store.
     pub fn permits(&self, kind: FaultKind, has_command: bool) -> Result<(), InvalidStore> {
         let store = self.name.clone();
         match (&self.running, kind) {
@@ -142,7 +142,8 @@ impl Store {
         }
     }
 
-    /// The name of a mode in histories and their files. It is no level of Quorate, so it promises the checker nothing.
+    /// Returns the name of a mode in histories and their files. The name is no level of Quorate, so the checker derives
+    /// no promise from it.
     pub fn level(&self, mode: &Mode) -> LevelName {
         let name = format!("{}-{}", self.name, mode.name);
         LevelName { read: name.clone(), write: name, session: false }

@@ -27,7 +27,7 @@ use crate::arrivals::{Arrivals, Times, Turns};
 use crate::history::nanos;
 use crate::workload::{KeyNumber, Operation};
 
-/// Between the last write of the loading and the window: what was loaded is everywhere by then.
+/// The pause between the last write of the loading and the window. The loaded keys have reached every replica by then.
 const CALM_BEFORE: Duration = Duration::from_millis(300);
 /// Operations that were due and could not begin within this time after the window never do.
 const LATE_MAX: Duration = Duration::from_secs(10);
@@ -38,8 +38,8 @@ const FORGETFUL_AFTER_START: Duration = Duration::from_millis(2 * AHEAD_MS_MAX);
 const LAST_READS_MAX: usize = 5;
 /// After this many keys that cannot be read at the end, the other keys are not tried.
 const UNREAD_MAX: usize = 5;
-/// Search states per key, for checks of what a level does not promise. Fewer than `quorate check` allows: at weak
-/// levels many keys would use them all.
+/// The most search states per key, for checks of what a level does not promise. This is fewer than `quorate check`
+/// allows, because at weak levels many keys would use up the whole limit.
 const SEARCH_STATES_MAX: u64 = 200_000;
 
 /// A store that is ready for work at one level.
@@ -53,19 +53,19 @@ pub(super) trait Testbed {
     fn loader(&self, plan: &Plan) -> Self::Actor;
     /// The store's own counters, if it has any.
     fn meters(&self) -> Option<Meters>;
-    /// Makes and mends the faults at their times after `begin`.
+    /// Injects and heals the faults at their times after `begin`.
     async fn play(&mut self, schedule: &[Planned], begin: Instant) -> Vec<Made>;
     /// Ends a trial that was asked to stop. Our own processes are ended, and their faults end with them. Faults on the
     /// processes of others are healed.
     async fn stopped(&mut self) -> CompareError;
-    /// Mends everything, and waits until the nodes have caught up. Returns what kept it from that, such as a node that
-    /// ended by itself: what was seen is judged all the same.
+    /// Heals all faults, and waits until the nodes have caught up. Returns what prevented that, such as a node that
+    /// ended by itself; the history is checked all the same.
     async fn mend(&mut self) -> Option<String>;
 }
 
-/// A client that notes each operation, whatever becomes of it. A key is a position in [`About::keys`].
+/// A client that notes each operation, whatever its outcome. A key is an index into [`About::keys`].
 pub(super) trait Actor: Send + 'static {
-    /// Reads. Returns whether that was answered.
+    /// Reads a key. Returns whether the read was answered.
     fn get(&mut self, key: usize, due: Option<Instant>) -> impl Future<Output = bool> + Send;
     /// Writes a new value blindly.
     fn set(&mut self, key: usize, due: Option<Instant>) -> impl Future<Output = Result<(), CompareError>> + Send;
@@ -83,7 +83,7 @@ pub(super) struct About {
     pub(super) replicas: u8,
     pub(super) regions: Vec<Site>,
     pub(super) keys: Arc<[String]>,
-    /// Whether a lost write breaks its promise.
+    /// Whether a lost write breaks the testbed's promise.
     pub(super) is_durable: bool,
     /// Whether nodes may restart, or keys move, outside the schedule.
     pub(super) has_unplanned_changes: bool,
@@ -181,8 +181,8 @@ struct Worked {
 }
 
 impl Worked {
-    /// The times of a run at which replicas may not know the earlier attempts of a retry: around each start of a node,
-    /// and once a clock was wrong, since they compare the age of an operation with their own.
+    /// Returns the times of a run at which replicas may not know the earlier attempts of a retry: around each start of
+    /// a node, and once a clock was wrong, since replicas compare the age of an operation with their own age.
     fn forgetful(&self, plan: &Plan, run: Range<Instant>) -> Vec<Range<Instant>> {
         let faults = plan.schedule.iter().zip(&self.made).filter_map(|(planned, made)| match planned.kind() {
             FaultKind::Kill => Some(self.begin + planned.until..made.end.unwrap_or(run.end) + FORGETFUL_AFTER_START),

@@ -52,7 +52,7 @@ struct Zipf {
 }
 
 impl Popularity {
-    /// Prepares draws from `keys` keys; for a zipfian distribution this takes time in proportion to them.
+    /// Prepares draws from `keys` keys. For a zipfian distribution this takes time in proportion to the number of keys.
     pub fn new(distribution: Distribution, keys: u64) -> Self {
         let zipf = match distribution {
             Distribution::Uniform => None,

@@ -15,7 +15,7 @@ pub struct Mix {
     modifies: u8,
 }
 
-/// The text is no mix.
+/// The text is not a valid mix of operations.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{text:?} is not a mix; write percentages of reads, writes, compare-and-sets and read-modify-writes that make \
@@ -44,12 +44,12 @@ impl Mix {
         }
     }
 
-    /// The operations that occur.
+    /// Returns the kinds of operation that occur in the mix.
     pub fn operations(self) -> impl Iterator<Item = Operation> {
         self.shares().into_iter().filter(|(share, ..)| *share > 0).map(|(_, operation, _)| operation)
     }
 
-    /// Whether an operation occurs.
+    /// Returns whether a kind of operation occurs in the mix.
     pub fn has(self, operation: Operation) -> bool {
         self.operations().any(|other| other == operation)
     }

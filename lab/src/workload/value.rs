@@ -69,7 +69,7 @@ impl Stamp {
     /// Reads the stamp of the write that made this value.
     ///
     /// # Errors
-    /// [`Damaged`] if it is not one of ours, unchanged.
+    /// [`Damaged`] if no benchmark wrote the value, or the value was changed afterwards.
     pub fn read(value: &[u8]) -> Result<Self, Damaged> {
         let damaged = Damaged { bytes: value.len() };
         let Some((header, _)) = value.split_first_chunk::<VALUE_BYTES_MIN>() else { return Err(damaged) };

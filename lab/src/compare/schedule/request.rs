@@ -28,10 +28,11 @@ use crate::cluster::{FaultState, InvalidFault, read_signed_ms, read_time};
 
 /// The delay of slow senders if none is named: far above what a busy machine adds, far below what counts as silence.
 pub const DELAY_USUAL: Duration = Duration::from_millis(200);
-/// The error of wrong clocks if none is named: nobody follows it.
+/// The skew of a wrong clock if none is named, in milliseconds. It is so large that other clocks do not follow the
+/// wrong clock.
 pub const SKEW_USUAL_MS: i64 = 3_000;
-/// The least error of a clock that can be asked for. Below [`AHEAD_MS_MAX`] other clocks follow it, and nothing can be
-/// seen.
+/// The least clock skew that can be asked for. Below [`AHEAD_MS_MAX`] other clocks follow the wrong clock, and the
+/// fault has no visible effect.
 const SKEW_MS_MIN: u64 = 2 * AHEAD_MS_MAX;
 
 /// How the list of no faults is written.
@@ -83,7 +84,8 @@ impl fmt::Display for FaultRequest {
     }
 }
 
-/// All faults that somebody asked for; none if empty. Either all of them have times, or none has.
+/// The list of requested faults, which is empty for a run without faults. Either all the faults have times, or none
+/// has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Faults(Vec<FaultRequest>);
 
@@ -142,7 +144,8 @@ pub enum InvalidRequest {
     NoneBeside { other: String },
 }
 
-/// How a fault with a target is written. The shell has its own use for two of the signs.
+/// Returns an example of how a fault with a target is written. Two of the signs are special in the shell, and need
+/// quotes.
 fn usage(kind: FaultKind) -> &'static str {
     match kind {
         FaultKind::Kill => "kill:n2",

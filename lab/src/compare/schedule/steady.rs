@@ -5,10 +5,10 @@
 //! begin   <------------- round ------------->   <------ round ------>  end
 //! ```
 //!
-//! A round has every fault that was asked for once, in an order of its own. There are as many rounds as the window
-//! holds when each fault has its least useful length and each calm is as long as mending takes; what is left over is
-//! given to all alike, in seeded shares between the fault and the calm behind it. Nodes take turns: none is hit again
-//! by a request before all others were.
+//! A round has every requested fault once, in an order of its own. There are as many rounds as the window holds when
+//! each fault has its least useful length and each calm is as long as healing takes. The time left over is given to all
+//! faults alike, in seeded shares between the fault and the calm after it. Nodes take turns: a request hits no node
+//! again before it has hit all others.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use super::request::{DELAY_USUAL, FaultRequest, SKEW_USUAL_MS, Wish};
 use super::target::{FaultKind, Target};
 use super::{Nodes, Planned, ScheduleError};
 
-/// Calm before the first fault: there is something to compare with.
+/// The calm before the first fault, which gives a baseline to compare with.
 const CALM_FIRST: Duration = Duration::from_millis(500);
 
 /// Spare time is distributed in pieces of this length, so that the times remain readable.
@@ -32,8 +32,8 @@ const STEP: Duration = Duration::from_millis(50);
 /// notice, and the failure detector waits longer for distant nodes.
 const LONGER_WITH_REGIONS_MS: u64 = 1_500;
 
-/// The least useful length of a fault. Silence is noticed after the heartbeat's time-out of 1.5 s at the next
-/// heartbeat, 0.5 s later at most; what follows from it has to show, too. All else shows at once, or with the next
+/// Returns the least useful length of a fault. Silence is noticed after the heartbeat's time-out of 1.5 s at the next
+/// heartbeat, 0.5 s later at most; the consequences have to show, too. All other faults show at once, or with the next
 /// heartbeat.
 fn least(kind: FaultKind, longer_ms: u64) -> Duration {
     Duration::from_millis(match kind {
@@ -52,7 +52,7 @@ fn calm_after(kind: FaultKind, longer_ms: u64) -> Duration {
     })
 }
 
-/// Fills the window.
+/// Fills the window with rounds of the requested faults.
 ///
 /// # Errors
 /// [`ScheduleError::TooShort`] if not even one round fits.
@@ -115,7 +115,7 @@ impl<'a> Turns<'a> {
         node
     }
 
-    /// Regions take turns in the order of their first nodes.
+    /// Returns the next region to hit. Regions take turns in the order of their first nodes.
     fn region(&mut self) -> Region {
         let mut seen = BTreeSet::new();
         let of_nodes = self.order.iter().filter_map(|node| self.nodes.regions.get(node).copied());

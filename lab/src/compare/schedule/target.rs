@@ -1,4 +1,4 @@
-//! What a fault is done to.
+//! The target of a fault: the nodes, links or region that the fault affects.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -35,7 +35,8 @@ impl FaultKind {
     pub const ALL: [Self; 7] =
         [Self::Kill, Self::Pause, Self::Partition, Self::OneWay, Self::Slow, Self::Skew, Self::Cut];
 
-    /// Whether it is done to a process by a signal, which needs the process to be ours.
+    /// Returns whether this kind of fault is injected by a signal to a process, which must therefore be a process that
+    /// we started.
     pub fn needs_process(self) -> bool {
         matches!(self, Self::Kill | Self::Pause)
     }
@@ -71,13 +72,13 @@ pub enum Target {
     Kill(NodeId),
     /// The node whose process is paused.
     Pause(NodeId),
-    /// The sides, none of which is empty. A node on none of them is with everybody.
+    /// The sides of a network partition, none of which is empty. A node on no side reaches all nodes.
     Partition(Vec<BTreeSet<NodeId>>),
-    /// The lost direction.
+    /// The direction in which messages are lost.
     OneWay { from: NodeId, to: NodeId },
     /// A sender whose messages arrive later by `delay`.
     Slow { node: NodeId, delay: Duration },
-    /// A wrong clock: so far ahead, or behind if negative.
+    /// A node whose clock is `skew_ms` ahead, or behind if `skew_ms` is negative.
     Skew { node: NodeId, skew_ms: i64 },
     /// A region that is cut off. Its nodes are the first of the two sides.
     Cut { region: Region, sides: Vec<BTreeSet<NodeId>> },
@@ -97,7 +98,7 @@ impl Target {
         }
     }
 
-    /// The nodes that are named.
+    /// Returns the nodes that the target names.
     pub fn nodes(&self) -> BTreeSet<NodeId> {
         match self {
             Self::Kill(node) | Self::Pause(node) | Self::Slow { node, .. } | Self::Skew { node, .. } => {
@@ -108,7 +109,8 @@ impl Target {
         }
     }
 
-    /// Whether both cannot last at the same time: they use one process, or both decide which links are cut.
+    /// Returns whether two faults cannot be active at the same time: they affect the same process, or both decide which
+    /// links are cut.
     pub fn excludes(&self, other: &Self) -> bool {
         let cuts = |target: &Self| matches!(target, Self::Partition(_) | Self::OneWay { .. } | Self::Cut { .. });
         match (cuts(self), cuts(other)) {
@@ -167,7 +169,7 @@ impl fmt::Display for Ahead {
     }
 }
 
-/// A time in one word: `1s500ms`.
+/// Formats a time as one word: `1s500ms`.
 pub(super) fn short(time: Duration) -> String {
     humantime::format_duration(time).to_string().replace(' ', "")
 }

@@ -16,7 +16,8 @@ use super::{Ground, LOOK_EVERY, Made, Stage, StageError};
 use crate::cluster::Sides;
 use crate::compare::schedule::{Planned, Target};
 
-/// How often a clock is asked before it is made wrong. Without an answer nothing can show afterwards.
+/// How often a node is asked for its clock before the clock is skewed. Without an answer the skew cannot be shown
+/// afterwards.
 const ASKED_MAX: usize = 3;
 /// The time that a restarted process may take until it serves and another node sees it.
 const BACK_WITHIN: Duration = Duration::from_secs(30);
@@ -45,7 +46,7 @@ enum Phase {
 }
 
 impl Act {
-    /// A fault at its times after `begin`.
+    /// Schedules a fault at its times after `begin`.
     pub(super) fn new(planned: &Planned, begin: Instant) -> Self {
         let (from, until) = (begin + planned.from, begin + planned.until);
         Self { target: planned.target.clone(), from, until, phase: Phase::Due, evidence: None, made: Made::default() }
@@ -63,7 +64,7 @@ impl Act {
         }
     }
 
-    /// Does what is due, knowing how the nodes see each other.
+    /// Takes the fault's next step if one is due. `view` says how the nodes see each other.
     pub(super) async fn step(&mut self, stage: &mut Stage<'_>, view: &View, sides: &Sides) {
         match self.phase {
             Phase::Due if view.at >= self.until => {
@@ -106,7 +107,7 @@ impl Act {
             }
             Err(error) => self.fail(error),
         }
-        // What was made in part is to be mended, too.
+        // A fault that was injected only in part must be healed, too.
         self.phase = Phase::Lasting;
     }
 
@@ -138,7 +139,7 @@ impl Act {
         }
     }
 
-    /// Whether a process that was started again serves, in a new boot, and another node sees it.
+    /// Checks whether a restarted process serves, in a new incarnation, and another node sees it.
     fn expect_back(&mut self, stage: &Stage<'_>, node: NodeId, since: Instant, view: &View) {
         let before = self.evidence.as_ref().and_then(|evidence| evidence.boot_before(node));
         let is_new = view.boot(node).is_some_and(|boot| before.is_none_or(|before| boot > before));
@@ -168,7 +169,7 @@ impl Act {
     }
 }
 
-/// How far off a node's clock is, asked until it says so, a few times at most.
+/// Returns how far off a node's clock is. Asks the node until it answers, a few times at most.
 async fn offset_at_last(stage: &Stage<'_>, node: NodeId) -> Option<Offset> {
     for _ in 1..ASKED_MAX {
         if let Some(offset) = stage.offset(node).await {

@@ -1,4 +1,4 @@
-//! How far off a node's wall clock is, seen from outside: a node says what it shows when it is asked how it is.
+//! Measures from outside how far off a node's wall clock is. A node reports its wall clock in its status.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use crate::cluster::link;
 
-/// Longest that one look at a clock may take.
+/// The time-out for one reading of a clock.
 const LOOK_MAX: Duration = Duration::from_millis(500);
 
 /// A clock's error against the one here, within the time that asking took.
@@ -19,7 +19,7 @@ pub(super) struct Offset {
     pub(super) most_ms: i64,
 }
 
-/// Asks a node. `None` if it does not answer soon.
+/// Asks a node for its wall clock, and returns the clock's offset. Returns `None` if the node does not answer soon.
 pub(super) async fn offset(cluster: &str, address: &str) -> Option<Offset> {
     let sent_ms = wall_ms();
     let status = timeout(LOOK_MAX, link::status(&Tcp, address, cluster)).await.ok()?.ok()?;

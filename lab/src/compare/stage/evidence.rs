@@ -1,4 +1,4 @@
-//! What shows that a fault took effect, from what the nodes say of each other.
+//! The evidence that a fault took effect, taken from what the nodes report about each other.
 //!
 //! Nothing is taken for granted because a command succeeded. A change has to be seen: somebody saw a node up before the
 //! fault and counts it as down now, or measured a short round trip before and a long one now. So what an earlier fault
@@ -24,7 +24,8 @@ use crate::compare::schedule::Target;
 
 /// From this delay on, heartbeats may time out before they are answered.
 const HEARTBEAT_MAX: Duration = Duration::from_secs(1);
-/// How much further off a clock must be than time and its own past explain: half of the least skew.
+/// How much further off a clock must be than elapsed time and the clock's earlier offset explain: half of the least
+/// skew.
 const CHANGE_MS_MIN: i64 = 500;
 
 /// The search for a sign of one fault.
@@ -32,7 +33,7 @@ const CHANGE_MS_MIN: i64 = 500;
 pub(super) struct Evidence {
     target: Target,
     before: View,
-    /// The clock's error before the fault, if it is a fault of clocks.
+    /// The clock's error before the fault, if the fault is a clock skew.
     offset_before: Option<Offset>,
     found: Option<String>,
 }
@@ -101,7 +102,8 @@ impl Evidence {
         view.observers(node).find(|observer| self.before.up(*observer, node) && view.down(*observer, node))
     }
 
-    /// Whether two of these count each other as down of which one saw the other before, and all do that run.
+    /// Returns whether the nodes of `pairs` are separated. In one pair, where a node saw the other before, both must
+    /// now count each other as down; and every observer that runs must count its peer as down.
     fn all_apart(&self, view: &View, pairs: &[(NodeId, NodeId)]) -> bool {
         let before = &self.before;
         let are_apart = |a, b| view.down(a, b) && view.down(b, a);
@@ -150,8 +152,8 @@ mod tests {
     const N3: NodeId = NodeId(3);
     const AFTER: Duration = Duration::from_millis(1_640);
 
-    /// Three nodes, in their first boot, which see each other as `up` says, with a round trip of 1 ms, or `slow` to and
-    /// from n3.
+    /// Builds a view of three nodes in their first incarnation, which see each other as `up` says. Round trips take 1
+    /// ms, or `slow_ms` to and from n3.
     fn view(up: impl Fn(NodeId, NodeId) -> bool, slow_ms: u64) -> View {
         let all = [N1, N2, N3];
         all.into_iter().fold(View::at(Instant::now()), |view, node| {

@@ -1,5 +1,5 @@
-//! A cluster that runs already and is not ours: its links and clocks can be broken if its nodes take faults; its
-//! processes cannot.
+//! A cluster that is already running and that we did not start. Its links and clocks can be broken if its nodes accept
+//! faults; its processes cannot.
 //!
 //! The faults that the nodes had been told before, such as the distances between them, stay. Our faults come on top,
 //! and healing takes away only ours.
@@ -59,7 +59,7 @@ impl Running {
         self.addresses.keys().find(|node| !self.before.contains_key(node)).copied()
     }
 
-    /// Changes what is broken, and tells all nodes.
+    /// Changes the faults, and sends the new state to all nodes.
     pub(super) async fn change(
         &mut self,
         change: impl FnOnce(&mut FaultState) -> Result<(), InvalidFault>,

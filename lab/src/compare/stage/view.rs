@@ -34,7 +34,8 @@ pub(super) struct View {
 }
 
 impl View {
-    /// Asks the nodes at these addresses, all at once. Whoever does not answer soon is not in the view.
+    /// Asks the nodes at these addresses for their status, all at once. A node that does not answer soon is not in the
+    /// view.
     pub(super) async fn of(cluster: &str, nodes: &BTreeMap<NodeId, String>) -> Self {
         let mut view = Self::at(Instant::now());
         let asking = nodes.values().map(|address| timeout(ANSWER_MAX, link::status(&Tcp, address, cluster)));
@@ -72,7 +73,7 @@ impl View {
         self.sights.get(&(observer, peer)).copied()
     }
 
-    /// Whether one node counts another as up; also false if it does not answer.
+    /// Returns whether `observer` counts `peer` as up; false too if the observer did not answer.
     pub(super) fn up(&self, observer: NodeId, peer: NodeId) -> bool {
         self.sight(observer, peer).is_some_and(|sight| sight.up)
     }

@@ -1,7 +1,7 @@
-//! Canary keys: they show from outside which nodes answer, and between which nodes writes travel.
+//! Canary keys, which show from outside which nodes answer, and between which nodes writes travel.
 //!
-//! Each node has a key. A client beside the node writes the time into it, and reads the node's own copy of the other
-//! keys. None of this is in the history.
+//! Each node has a canary key. A client beside the node writes the time into that key, and reads the node's own copy of
+//! the other keys. These operations are not in the history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A store at work in one mode: faults are done to it from outside, and must show from outside.
+//! Another store, running in one mode. Faults are injected from outside, and their effect must show from outside.
 //!
 //! | fault | made by | has shown when |
 //! |---|---|---|
@@ -6,8 +6,8 @@
 //! | partition | the proxy | it held traffic back; writes crossed between the sides before, and no longer do |
 //! | one-way, slow | the proxy | it held back or delayed the store's own traffic on that link |
 //!
-//! For a store that already runs, its owner's command takes the place of signals and proxy. Nobody knows what that
-//! command does, so "before" then means just before.
+//! For a store that is already running, the owner's fault command takes the place of signals and proxy. Nobody knows
+//! what that command does, so "before" then means just before.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ pub(in crate::compare) struct Deployment {
     /// `None` if the store was already running.
     local: Option<Local>,
     command: Option<String>,
-    /// The faults that are not mended, each with when it was asked for and what was seen by then.
+    /// The faults that are not healed yet, each with when it was asked for and what the canaries had shown by then.
     active: Vec<(Target, Instant, Seen)>,
 }
 
@@ -114,7 +114,7 @@ impl Deployment {
         self.set_links()
     }
 
-    /// Mends all faults, whichever fails.
+    /// Heals all faults, even if healing one of them fails.
     pub(super) async fn undo_all(&mut self) -> Result<(), StageError> {
         self.access.sides.join();
         let mut result = Ok(());
@@ -179,7 +179,8 @@ impl Deployment {
         Ok(())
     }
 
-    /// Runs the owner's command. What it starts may stay: that can be a node of the store.
+    /// Runs the owner's fault command. A process that the command starts may keep running, because it can be a node of
+    /// the store.
     async fn tell(&self, verb: &str, target: &Target) -> Result<(), StoreError> {
         let command = self.command.as_ref().ok_or_else(|| InvalidStore::NotOurs { store: self.name.clone() })?;
         let words = [verb.to_owned(), target.kind().to_string(), target.to_string(), self.name.clone()];

@@ -44,7 +44,7 @@ pub enum InvalidStore {
     Sharded { address: String },
 }
 
-/// A store could not be found, started or mended. Its processes end when it is dropped.
+/// A store could not be found, started or healed. The store's processes end when the store is dropped.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum StoreError {

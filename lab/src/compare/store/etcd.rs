@@ -1,4 +1,4 @@
-//! etcd, through the JSON gateway of its v3 API. Writes are always linearizable; the mode is that of reads.
+//! etcd, through the JSON gateway of its v3 API. Writes are always linearizable; the mode applies to reads.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -60,7 +60,7 @@ fn login_of_etcdctl() -> Option<Login> {
     }
 }
 
-/// The commands of all members. They know each other only by their proxies.
+/// Returns the commands that start all members. The members know each other only by their proxies.
 pub(super) fn launch(places: &[Place]) -> Vec<Launch> {
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let peers = places.iter().enumerate().map(|(at, place)| format!("{}={}", node_at(at), url(place.proxies[1])));

@@ -52,7 +52,7 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
-        // An error means that it has ended already. The child may have left the group.
+        // An error means that the process has ended already. The child may have left the group.
         let _ = killpg(self.id(), Signal::SIGKILL);
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -22,7 +22,7 @@ use crate::cluster::{Ports, Reservation};
 /// Lines of a log that an error quotes.
 const LOG_LINES_MAX: usize = 8;
 
-/// Where one node lives. Adapters get it in this form.
+/// The directory and the ports of one node. Adapters receive this structure as it is.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Place {
     pub(super) dir: PathBuf,
@@ -48,7 +48,7 @@ pub(super) struct Local {
 }
 
 impl Local {
-    /// Makes places for so many nodes, and starts the proxy.
+    /// Prepares a directory and ports for each of `nodes` nodes, and starts the proxy.
     pub(super) async fn prepare(nodes: usize) -> io::Result<Self> {
         let dir = tempfile::Builder::new().prefix("quorate-store-").tempdir()?;
         let mut reserved = Reservation::take(Ports::Free, u16::try_from(2 * nodes).expect("nodes are few"))?;
@@ -83,7 +83,7 @@ impl Local {
         Ok(self.processes[position(node)].1.iter().try_for_each(Group::pause)?)
     }
 
-    /// Resumes a node's server, or starts it again on its data.
+    /// Resumes a node's server, or starts the server again on its data.
     pub(super) fn revive(&mut self, node: NodeId) -> Result<(), StoreError> {
         match &self.processes[position(node)] {
             (_, Some(group)) => group.resume()?,
@@ -111,12 +111,12 @@ impl Local {
         let log = OpenOptions::new().create(true).append(true).open(self.places[*at].dir.join("log"))?;
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        // Such variables are meant for the user's own etcd, and may name its data.
+        // `ETCD_` variables are meant for the user's own etcd, and may name that etcd's data.
         let is_setting = |name: &str| name.starts_with("ETCD_") && name != "ETCD_UNSUPPORTED_ARCH";
         for (name, _) in std::env::vars_os().filter(|(name, _)| is_setting(&name.to_string_lossy())) {
             command.env_remove(name);
         }
-        // Locked first: the proxy must know the group before its first connection.
+        // Take the lock first: the proxy must know the group before the group's first connection.
         let mut groups = self.proxy.groups.lock();
         let group = Group::spawn(&mut command)?;
         groups.insert(group.id(), node_at(*at));

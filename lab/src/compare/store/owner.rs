@@ -12,7 +12,7 @@ use nix::unistd::{Pid, getpgid};
 /// The table of sockets can skip a row while it changes, so the table is read up to this many times.
 const READS_MAX: usize = 3;
 
-/// The one of these groups that connected from port `from` to port `to`.
+/// Returns the process group, among `groups`, that connected from port `from` to port `to`.
 pub(super) fn of(from: u16, to: u16, groups: &[Pid]) -> Option<Pid> {
     let mut tables = ["/proc/net/tcp", "/proc/net/tcp6"].repeat(READS_MAX).into_iter();
     let socket = tables.find_map(|table| socket(table, from, to))?;

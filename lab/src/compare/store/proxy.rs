@@ -1,6 +1,7 @@
 //! A TCP proxy between the processes of one store.
 //!
-//! **Promise.** Bytes keep their order. On a cut link they wait until it is mended, as with TCP's retransmission.
+//! **Promise.** Bytes keep their order. On a cut link the bytes wait until the link is healed, as with TCP's
+//! retransmission.
 //!
 //! - *Upon a new connection over a cut link*: pass nothing, and close it when the link is mended.
 //! - *Upon a connection that no node owns*: close it. It could carry bytes across a cut.
@@ -26,9 +27,9 @@ use super::owner;
 use crate::cluster::FaultState;
 
 const CHUNK_BYTES_MAX: usize = 16 * 1024;
-/// Chunks on their way in one direction of a connection. Beyond it the sender waits.
+/// The most chunks in flight in one direction of a connection. Beyond this limit the sender waits.
 const CHUNKS_MAX: usize = 1_024;
-/// Connections to one port. More are closed at once.
+/// The most connections to one port. Further connections are closed at once.
 const CONNECTIONS_MAX: usize = 256;
 /// Pause after a failed accept.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(50);
@@ -47,7 +48,7 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    /// Forwards connections to a port of a node, until it is dropped.
+    /// Forwards connections to a port of a node, until the future is dropped.
     pub(super) async fn serve(self: Arc<Self>, listener: TcpListener, node: NodeId, port: u16) {
         let mut connections = JoinSet::new();
         loop {
@@ -111,7 +112,8 @@ impl Proxy {
         tokio::try_join!(biased; reading, writing).map(drop)
     }
 
-    /// The fault that traffic on this link meets now. Records it, if there is one.
+    /// Returns the fault that traffic on this link meets now. If there is a fault, records that it has hindered
+    /// traffic.
     fn meet(&self, link: Link) -> LinkFault {
         let fault = fault(&self.faults.borrow(), link);
         if fault != LinkFault::default() {

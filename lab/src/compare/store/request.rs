@@ -20,7 +20,7 @@ pub enum Choice {
 pub struct StoreRequest {
     /// The store's name, as the user wrote it.
     pub name: String,
-    /// Empty: all that it has.
+    /// The modes to compare. An empty list means all modes of the store.
     pub(super) modes: Vec<String>,
     pub(super) kind: Kind,
 }
@@ -33,7 +33,7 @@ pub(super) enum Kind {
     Adapter(String),
 }
 
-/// `[SCHEME://][[USER:]PASSWORD@]HOST:PORT[/PATH]`
+/// The address of a store's node, written `[SCHEME://][[USER:]PASSWORD@]HOST:PORT[/PATH]`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Endpoint {
     pub(super) address: String,
@@ -44,7 +44,7 @@ pub(super) struct Endpoint {
 
 #[derive(Clone)]
 pub(super) struct Login {
-    /// Empty for the default user.
+    /// The user's name, which is empty for the default user.
     pub(super) user: String,
     pub(super) password: String,
 }

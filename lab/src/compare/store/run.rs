@@ -1,7 +1,8 @@
 //! One mode of another store, as a testbed of the comparison.
 //!
-//! The history tells the checker what was promised: an operation has the level `linearizable` only if it promises
-//! that, and the header has `quiet` only if writes must be durable. So `quorate check` comes to the same verdict.
+//! The history tells the checker what was promised: an operation has the level `linearizable` only if the mode promises
+//! linearizability for that operation, and the header has `quiet` only if writes must be durable. So `quorate check`
+//! comes to the same verdict.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ pub const SETTLED: &str = "settled";
 /// Runs one mode, and writes its history to `file`. Returns what the checker needs beside that history.
 ///
 /// # Errors
-/// As [`crate::compare::run()`].
+/// Fails in the same cases as [`crate::compare::run()`].
 pub async fn run(
     plan: &Plan,
     (store, mode): (&Store, &Mode),

@@ -42,7 +42,7 @@ pub(super) enum Route {
     Latest,
 }
 
-/// One call to one node. Adapters get it in this form.
+/// One call to one node. Adapters receive this structure as it is.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Call<'a> {
     #[serde(flatten)]
@@ -94,7 +94,7 @@ enum Client {
 }
 
 impl Session {
-    /// A client beside the node at this position. It connects at its first call.
+    /// Creates a client beside the node at the index `home`. The client connects at its first call.
     pub(super) fn new(access: &Access, home: usize, deadline: Duration) -> Self {
         let network = access.sides.network(node_at(home));
         let client = match access.driver.clone() {

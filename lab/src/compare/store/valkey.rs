@@ -1,4 +1,4 @@
-//! Valkey and Redis: one primary with asynchronous replicas, and optionally Sentinels that replace it.
+//! Valkey and Redis: one primary with asynchronous replicas, and optionally Sentinels that replace the primary.
 //!
 //! Neither promises linearizability, with or without `WAIT`, and a failover may lose acknowledged writes. Only a
 //! primary that syncs each write and is never replaced is held to durability. That is known only of one started here.
@@ -91,7 +91,7 @@ async fn survey(endpoints: &[Endpoint]) -> Result<(Topology, Option<String>), St
     Ok((topology, version))
 }
 
-/// Learns the primary's name from a Sentinel, and the servers unless they were named.
+/// Asks a Sentinel for the primary's name, and for the servers unless the user has named them.
 async fn discover(topology: &mut Topology, sentinel: &Endpoint) -> Result<(), StoreError> {
     let watched = ask(sentinel, &["SENTINEL", "MASTERS"]).await?;
     let name = |primary: &Value| primary.field("name").unwrap_or_default().to_owned();

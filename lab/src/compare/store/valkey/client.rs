@@ -14,7 +14,8 @@ use crate::compare::store::{CallError, node_at};
 
 /// The time for which a client trusts its Sentinel's answer before asking again. This stands in for a subscription.
 const PRIMARY_KNOWN_FOR: Duration = Duration::from_millis(500);
-/// Compare-and-set. It returns what it found; the empty text stands for an absent key.
+/// The Lua script for compare-and-set. The script returns the value that it found; the empty text stands for an absent
+/// key.
 const CAS: &str = "local found = redis.call('GET', KEYS[1]) \
     if (found or '') == ARGV[1] then redis.call('SET', KEYS[1], ARGV[2]) end return found";
 
@@ -64,7 +65,7 @@ impl Client {
         Ok(reply)
     }
 
-    /// Fails unless all Sentinels name the same primary, and could replace it.
+    /// Fails unless all Sentinels name the same primary, and could replace that primary.
     pub(in crate::compare::store) async fn check_sentinels(&mut self) -> Result<(), CallError> {
         let (topology, mut first) = (Arc::clone(&self.topology), None);
         for (at, sentinel) in topology.sentinels.iter().enumerate() {

@@ -10,7 +10,8 @@ const SERVICE: &str = "compare";
 /// The settings of each server. Each write is synced before it is acknowledged, as in Quorate and etcd.
 const SERVER: &str = "appendonly yes\nappendfsync always\nsave \"\"\nrepl-diskless-sync-delay 0\n\
     repl-ping-replica-period 1\n";
-/// Sentinel's own timers suit faults of minutes. Those of a comparison last seconds.
+/// The command that shortens Sentinel's timers. The default timers suit faults of minutes, and the faults of a
+/// comparison last seconds.
 pub(super) const SHORT_TIMERS: &str =
     "SENTINEL DEBUG INFO-PERIOD 500 PING-PERIOD 200 PUBLISH-PERIOD 250 TILT-PERIOD 1000";
 

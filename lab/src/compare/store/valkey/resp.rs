@@ -15,7 +15,7 @@ const DEPTH_MAX: usize = 8;
 const REFUSALS: [&str; 7] = ["READONLY", "LOADING", "MASTERDOWN", "NOREPLICAS", "NOPERM", "OOM", "MISCONF"];
 pub(super) const NOT_RESP: CallError = CallError::Protocol { expected: "that of Valkey or Redis" };
 
-/// A reply. Numbers are text.
+/// A RESP2 reply. Numbers are kept as text.
 #[derive(Debug)]
 pub(super) enum Value {
     Nil,
