@@ -242,3 +242,17 @@ async fn a_dump_reads_at_quorum_also_where_the_bucket_is_read_at_one() {
     cluster.cli(&dump).await.exits(6).says("at quorum");
     assert_eq!(cluster.cli(&[&dump[..], &["--level", "one"]].concat()).await.exits(0).text(), "k\tv\n");
 }
+
+#[tokio::test]
+async fn server_bench_and_compare_each_say_once_that_the_binary_is_not_optimised() {
+    let cluster = TestCluster::start(spec(1)).await;
+    let bench = cluster.cli(&["bench", "--seconds", "1", "--rate", "100", "--keys", "20"]).await.exits(0);
+    let out = cluster.dir().join("report");
+    let out = out.to_str().expect("a path in UTF-8");
+    let compare = run(&["compare", "--levels", "one", "--faults", "none", "--seconds", "1", "--out", out]).await;
+    let is_unoptimised = env!("CARGO_BIN_EXE_quorate").ends_with("/debug/quorate");
+    for said in [cluster.log(N1), bench.stderr, compare.stderr] {
+        let notices = said.lines().filter(|line| line.contains("not optimised") && line.contains("`make install`"));
+        assert_eq!(notices.count(), usize::from(is_unoptimised), "{said}");
+    }
+}
