@@ -241,7 +241,9 @@ impl Layer {
         Self { backup: self.backup, pages, collections }
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
+    /// The stored size of all pages of the layer.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
         self.pages.iter().chain(&self.collections).map(|page| page.bytes).sum()
     }
 }

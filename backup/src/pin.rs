@@ -56,6 +56,12 @@ impl Pin {
         Ok(Some(pin))
     }
 
+    /// The backups that a command is reading, or whose restore was interrupted within the last day.
+    pub async fn backups(archive: &Archive) -> Result<BTreeSet<u32>, ArchiveError> {
+        // A pin also lists the backups that its backup needs, which are all earlier.
+        Ok(all(archive, false).await?.into_iter().filter_map(|(_, numbers)| numbers.last().copied()).collect())
+    }
+
     /// Lets pruning delete the backup again.
     pub async fn release(mut self) {
         self.renewal.shutdown().await;

@@ -115,7 +115,7 @@ impl Place {
                 _ => Ok(earlier),
             };
         }
-        if may_make && !place.contains("://") {
+        if may_make && !looks_remote(place) {
             let _told_below = DirBuilder::new().recursive(true).mode(0o700).create(place);
         }
         let store = LocalFileSystem::new_with_prefix(place).ok().filter(|_| std::path::Path::new(place).is_dir());
@@ -253,6 +253,14 @@ impl Place {
             pause = (2 * pause).min(PAUSE_MAX);
         }
     }
+}
+
+/// Whether a place is a URL, a mistyped one such as `s3:/bucket`, or `host:/path`. A new directory of such a name would
+/// keep on this machine the backups that its user believes to be elsewhere.
+fn looks_remote(place: &str) -> bool {
+    let place = place.to_ascii_lowercase();
+    let has_scheme = place.split_once('/').is_some_and(|(first, _)| first.ends_with(':'));
+    has_scheme || place.contains("://") || place.starts_with("s3:") || place.starts_with("s3//")
 }
 
 /// Lists a local directory. Leaves out names that are not text, broken links, and files that are deleted meanwhile.

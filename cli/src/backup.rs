@@ -7,11 +7,13 @@
 //! [`quorate_backup`] has the files. This module talks to the cluster.
 
 mod audit;
+mod choice;
 mod collections;
 mod create;
 mod extract;
 mod missing;
 mod options;
+mod quota;
 mod restore;
 mod resume;
 mod scan;
@@ -19,7 +21,7 @@ mod service;
 mod snapshot;
 
 use std::collections::BTreeMap;
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
 
 use bytesize::ByteSize;
@@ -27,7 +29,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use futures::TryFutureExt;
 use futures::future::OptionFuture;
 use quorate_backup::prune::Pruner;
-use quorate_backup::{Archive, ArchiveError, Manifest, Pin, Summary, layers};
+use quorate_backup::{Archive, ArchiveError, Manifest, Pin, layers};
 use quorate_protocol::BucketName;
 use quorate_protocol::replica::record::WriteMode;
 use quorate_ring::Copies;
@@ -144,6 +146,11 @@ enum BackupError {
     Doubtful(String),
     #[error("{0}. It has all other buckets. To restore those, name it with --backup; for these, name an earlier one")]
     Partial(String),
+    #[error(
+        "the restore would exceed a quota: bucket {bucket} would hold {needed} {unit}, and may hold {limit}. Nothing \
+         was changed. Raise the quota with `quorate quota set`, or restore into another bucket with --into"
+    )]
+    OverQuota { bucket: BucketName, needed: u64, limit: NonZeroU64, unit: &'static str },
     #[error("after the restore the cluster holds other values than the backup: has somebody else written to it?")]
     Differs,
     #[error("all is restored but these collections, which are beyond the size limit: {0}")]
@@ -241,7 +248,13 @@ async fn put_back(
     }
     let ((archive, manifest), bucket, key) = (which.open().await?, extract.bucket(), secret.key()?);
     if which.backup.is_none() {
-        check_choice(&archive, &manifest, extract.replace || mode.overwrite, bucket.is_none()).await?;
+        choice::check_last(&archive, &manifest, extract.replace || mode.overwrite, bucket.is_none()).await?;
+    }
+    if which.backup.is_none() && which.at.is_none() {
+        choice::check_unfinished(&archive, &manifest).await?;
+    }
+    if which.backup.is_none() && bucket.is_some() {
+        choice::check_origin(&archive, &manifest, globals).await?;
     }
     let misses_some = bucket.as_ref().map_or(which.backup.is_none(), |it| manifest.missing.contains(it));
     if let Some(lack) = manifest.lack().filter(|_| misses_some) {
@@ -263,6 +276,12 @@ async fn put_back(
     };
     // A restore that has failed half way needs the backup again.
     OptionFuture::from(pin.filter(|_| restored.is_ok() || !audit.has_begun()).map(Pin::release)).await;
+    if restored.is_err() && audit.has_begun() {
+        output::note(format_args!(
+            "warning: the restore has begun to change the cluster, and did not end well. To go on, repeat it with \
+             --backup {number} --again, and without --replace"
+        ));
+    }
     let keys = restored?;
     audit.end().await;
     let said = if mode.dry_run {
@@ -288,37 +307,6 @@ async fn verify(archive: &Archive, manifest: &Manifest) -> Result<(), ArchiveErr
 async fn prune(pruner: &mut Pruner, retired: Option<u32>, is_dry_run: bool) -> Result<Vec<Manifest>, ArchiveError> {
     let mut display = Display::new("keys checked", None);
     pruner.run(retired, is_dry_run, &mut |keys| display.at(keys, "")).await.inspect(|_| display.end())
-}
-
-/// Refuses the last backup if it may not be the one that the user means, in a place that several clusters have used.
-/// After a disaster the last backup is often that of the new cluster, which has no keys yet, or only the first few.
-async fn check_choice(archive: &Archive, last: &Manifest, destroys: bool, is_whole: bool) -> Result<(), CliError> {
-    let last = &Summary::from(last.clone());
-    let told = |it: &Summary| format!("backup {} has {} of {}", it.number, output::Count(it.keys, "key"), it.cluster);
-    let is_empty = is_whole && last.keys == 0;
-    let unreadable = || BackupError::Doubtful(format!("{}, and another one cannot be read", told(last))).into();
-    let (all, damaged) = match archive.read_all(archive.numbers().await?, Summary::from).await {
-        Err(ArchiveError::Encrypted(_) | ArchiveError::WrongKey(_)) if is_empty => return Err(unreadable()),
-        Err(ArchiveError::Encrypted(_) | ArchiveError::WrongKey(_)) if !destroys => return Ok(()),
-        read => read?,
-    };
-    let both = |other| format!("{}, and {}", told(last), told(other));
-    let rival = all.iter().rfind(|it| it.keys > 0 && (it.cluster != last.cluster || last.keys == 0));
-    if let Some(other) = rival.filter(|_| destroys) {
-        return Err(BackupError::Unclear(both(other)).into());
-    }
-    let mut earlier = all.iter().filter(|it| it.number < last.number && it.keys > 0);
-    let predecessor = earlier.rfind(|it| is_empty || !it.is_of_same_cluster(last));
-    if let Some(other) = predecessor.filter(|it| is_whole && it.keys > 2 * last.keys) {
-        return Err(BackupError::Doubtful(both(other)).into());
-    }
-    if is_empty && !damaged.is_empty() {
-        return Err(unreadable());
-    }
-    if let Some(other) = rival {
-        output::note(format_args!("warning: {}; without --backup, the last one is restored", both(other)));
-    }
-    Ok(())
 }
 
 async fn list(archive: &Archive, output: Output) -> Result<Exit, CliError> {

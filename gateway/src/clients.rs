@@ -1,6 +1,7 @@
 //! Client pool: the gateways call their node through one client for each login, with that login's rights.
 //!
-//! So a gateway checks no right over keys itself. The node does, as for any other client.
+//! The node checks the rights of each call, as for any other client. The Redis gateway also checks a command before any
+//! part of the command runs (`redis/commands/dispatch/rights.rs`). Its short cuts into the node rely on that check.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -20,7 +20,7 @@ use quorate_rpc::proof::PeerKey;
 
 use super::audit::Audit;
 use super::restore::{self, BATCH_RECORDS, Mode, PATIENCE};
-use super::{BackupError, missing, resume};
+use super::{BackupError, missing, quota, resume};
 use crate::args::globals::{Globals, connect, operator};
 use crate::bulk::put::has_expired;
 use crate::error::CliError;
@@ -82,6 +82,12 @@ impl Extract {
 
     fn target_prefix(&self) -> &str {
         self.into_prefix.as_deref().unwrap_or(self.prefix())
+    }
+
+    /// Whether `--replace` deletes this key of the target bucket.
+    fn is_in_target(&self, key: &[u8]) -> bool {
+        let rest = key.strip_prefix(self.target_prefix().as_bytes());
+        rest.is_some_and(|rest| self.key.is_empty() || self.key.iter().any(|named| named.as_bytes() == rest))
     }
 
     /// The name that a key gets, if it is restored.
@@ -187,6 +193,10 @@ pub(super) async fn run(
     let change = async |change: LayoutChange| layout::change(&manager, key.as_ref(), |_| Ok(change.clone())).await;
     let existing = layout.buckets().values().find(|bucket| bucket.name == *into);
     let target = if let Some(target) = existing {
+        if let Some(quota) = layout.access().quotas.get(into).filter(|_| extract.replace) {
+            let (backup, deletes) = (Reader::new(archive, &layers), &|key: &[u8]| extract.is_in_target(key));
+            quota::check(&client, target, quota, quota::Replacement { backup, pick: &pick, deletes }).await?;
+        }
         if !again && !extract.only_missing {
             extract.make_room(&client, target, audit, dry_run).await?;
         } else if again && !overwrite && !extract.is_key_by_key() {

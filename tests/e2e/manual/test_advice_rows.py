@@ -27,6 +27,7 @@ ELSEWHERE = {
     "a secret key stands where": f"{INPUTS}::test_a_key_in_place_of_its_file_is_never_printed",
     "the variable": f"{INPUTS}::test_a_mistyped_s3_setting_is_named_and_not_shown",
     "set TMPDIR to a directory with room": f"{GUARDS}::test_a_restore_that_cannot_hold_the_keys_deletes_none",
+    "the restore would exceed a quota": f"{GUARDS}::test_a_restore_deletes_nothing_that_a_quota_would_keep_out",
     "which one to restore": f"{GUARDS}::test_the_backup_of_a_new_cluster_is_not_taken_for_that_of_the_lost_one",
     "the right backup:* exists only after": (
         "protocol/src/admission/users.rs::no_earlier_release_meets_the_right_for_backups"

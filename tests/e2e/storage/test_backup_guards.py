@@ -172,3 +172,44 @@ def test_the_backup_of_a_new_cluster_is_not_taken_for_that_of_the_lost_one(shop,
             third.refuses(f"backup restore ../backups {choice}", "which one to restore")
         third.do("backup restore ../backups --backup 1")
         assert third.keys() == shop.keys()
+
+
+def test_a_backup_made_after_an_interrupted_restore_is_not_taken_to_finish_it(shop):
+    with restore_that_replaces(shop) as restore:
+        restore.send_signal(signal.SIGKILL)
+    shop.do("del key:2")
+    shop.do("backup create backups --full")
+    for how in "--again", "--replace", "--only-missing":
+        shop.refuses(f"backup restore backups --bucket default {how}", "so backup 3 may lack keys")
+    shop.do("backup restore backups --backup 2 --bucket default --replace")
+    assert shop.do("get key:2").strip() == "value 2"
+
+
+def test_a_delete_is_not_undone_from_the_backup_of_another_cluster(shop):
+    shop.do("backup create backups")
+    with Shop(shop.home / "other", size=1, name="staging") as other:
+        other.do("backup create ../backups")
+    shop.do("del key:2")
+    shop.refuses("backup restore backups --bucket default --only-missing", "and backup 1 of this cluster")
+    shop.do("backup restore backups --backup 1 --bucket default --only-missing")
+    assert shop.do("get key:2").strip() == "value 2"
+
+
+@pytest.mark.parametrize("quota", ["--keys 50", "--bytes 500"])
+@pytest.mark.parametrize("part", ["--bucket default", "--prefix key:1"])
+def test_a_restore_deletes_nothing_that_a_quota_would_keep_out(shop, quota, part):
+    shop.do("backup create backups")
+    before, restore = shop.keys(), f"backup restore backups {part} --replace"
+    shop.do(f"quota set default {quota}")
+    for how in "--dry-run", "":
+        shop.refuses(f"{restore} {how}", "the restore would exceed a quota")
+    assert shop.keys() == before
+    shop.do("quota set default --keys 1000 --bytes 100000")
+    shop.do(restore)
+    assert shop.keys() == before
+
+
+@pytest.mark.parametrize("place", ["s3:/bucket/shop", "s3:bucket", "S3:/bucket", "s3//bucket", "host:/backups"])
+def test_a_mistyped_url_does_not_become_a_local_directory(shop, place):
+    shop.refuses(f"backup create {place}", "is no directory and no s3://")
+    assert not (shop.home / place).exists()
