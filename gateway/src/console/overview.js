@@ -17,15 +17,15 @@ export const actions = {
 export function view() {
   const { name, node, nodes, buckets, partitions, epoch } = live.cluster;
   const bucket = buckets.find((it) => it.name === bucketName) ?? buckets[0];
-  const down = nodes.filter(({ up }) => !up).map((it) => it.node);
+  const unreached = nodes.filter(({ up }) => !up).map((it) => it.node);
   const lede = `Cluster \`${name}\` as ${node} sees it: ${plural(nodes.length, "node")}, ` +
     `${plural(bucket.replicas, "replica")} of each key, ring epoch ${epoch}.`;
   const heads = ["Node", "State", "Address", "Version", "Up for", "Records, about", "On disk", "In flight", "Hints"];
   const levels = LEVELS.filter((level) => level in bucket.available);
   return [
-    masthead(headline(down), lede, choice("Bucket", "bucket", bucketNames(), bucket.name)),
+    masthead(headline(unreached), lede, choice("Bucket", "bucket", bucketNames(), bucket.name)),
     html("div", { class: levels.length > 4 ? "cards wide" : "cards" },
-      levels.map((level) => health(level, bucket.available[level], partitions, down)),
+      levels.map((level) => health(level, bucket.available[level], partitions, unreached)),
     ),
     regions(live.cluster, bucket.copies),
     html("section", {}, html("h2", {}, "Nodes"), table(heads, nodes.map(nodeRow), 4)),
@@ -33,15 +33,18 @@ export function view() {
   ];
 }
 
-function headline(down) {
+/** A node cannot tell a dead peer from a cut link, so the console says only who cannot reach whom. */
+const cannotReach = (nodes) => `${live.cluster.node} cannot reach ${listed(nodes)}`;
+
+function headline(unreached) {
   const troubled = live.cluster.nodes.filter((it) => troublesOf(it).length > 0).map(({ node }) => node);
-  if (down.length > 0) return `${are(down)} out of reach.`;
+  if (unreached.length > 0) return `${cannotReach(unreached)}.`;
   return troubled.length > 0 ? `${are(troubled)} in trouble.` : "Every node is up.";
 }
 
-function health(level, available, partitions, down) {
+function health(level, available, partitions, unreached) {
   const isFull = available === partitions;
-  const reason = down.length > 0 ? `: ${are(down)} out of reach` : "";
+  const reason = unreached.length > 0 ? `: ${cannotReach(unreached)}` : "";
   const state = isFull ? ["kept", "available"] : available > 0 ? ["doubt", "in part"] : ["broken", "unavailable"];
   return html("div", { class: "card", id: `health-${level}` },
     html("div", { class: "spread" }, levelName(level, LEVELS.indexOf(level)), badge(...state)),
@@ -52,7 +55,7 @@ function health(level, available, partitions, down) {
 
 function troublesOf({ report }) {
   if (!report) return ["does not answer"];
-  return report.troubles.concat(report.unreached.length > 0 ? `does not reach ${listed(report.unreached)}` : []);
+  return report.troubles.concat(report.unreached.length > 0 ? `cannot reach ${listed(report.unreached)}` : []);
 }
 
 function nodeRow(member) {
@@ -64,7 +67,7 @@ function nodeRow(member) {
   ];
   return [
     http && node !== live.cluster.node ? html("a", { href: `http://${http}/` }, node) : node,
-    [up ? badge("kept", "up") : badge("broken", report ? "out of reach" : "down"), remarks],
+    [up ? badge("kept", "up") : badge("broken", cannotReach([node])), remarks],
     [address, region && html("small", {}, `region ${region}`), zone && html("small", {}, `zone ${zone}`)],
     ...(numbers ?? Array(6).fill(UNKNOWN)),
   ];

@@ -115,7 +115,7 @@ def test_a_cut_shows_on_every_page_and_the_levels_differ(page):
     check_looks(page)
 
     click(page, "Overview", "link")
-    expect(page.locator("#health-all")).to_contain_text("0 of 256 partitions: n3 is out of reach")
+    expect(page.locator("#health-all")).to_contain_text("0 of 256 partitions: n1 cannot reach n3")
     expect(page.locator("#health-quorum")).to_contain_text("All 256 partitions")
     expect(page.get_by_role("row", name="linearizable")).to_contain_text("≤")
     check_looks(page)
@@ -315,7 +315,7 @@ def test_regions_are_drawn_and_have_their_levels(noisy_page, tmp_path):
     page = noisy_page
     with regional(tmp_path) as shop:
         page.goto(f"http://{shop.host()}:8400/")
-        expect(page.locator("#regions svg")).to_contain_text("eu2 of 2 up2 copies")
+        expect(page.locator("#regions svg")).to_contain_text("eu2 of 2 in reach2 copies")
         expect(page.locator("#regions tbody tr")).to_have_count(6)
         cut_off(shop, 3)
         expect(page.locator("#regions svg .lost")).to_have_count(3)

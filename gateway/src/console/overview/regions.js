@@ -65,11 +65,12 @@ function wire({ rtt_micros }, [x1, y1], [x2, y2], isSquare) {
  * @param {number[]} place
  */
 function disc(name, members, copies, [x, y]) {
-  const up = members.filter((member) => member.up).length;
-  return svg("g", { class: up === 0 ? "lost" : up < members.length && "partly", transform: `translate(${x} ${y})` },
+  const reached = members.filter((member) => member.up).length;
+  const state = reached === 0 ? "lost" : reached < members.length && "partly";
+  return svg("g", { class: state, transform: `translate(${x} ${y})` },
     svg("circle", { r: 50 }),
     label(0, -10, name, { "font-size": Math.min(20, 150 / name.length), "font-weight": 650 }),
-    label(0, 10, `${up} of ${members.length} up`, {}),
+    label(0, 10, `${reached} of ${members.length} in reach`, {}),
     copies && label(0, 27, `${copies} ${copies === 1 ? "copy" : "copies"}`, {}),
   );
 }
