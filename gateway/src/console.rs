@@ -26,6 +26,8 @@ const FILES: &[(&str, &str)] = &[
     ("/console/faults/drawing.js", include_str!("console/faults/drawing.js")),
     ("/console/faults/lanes.js", include_str!("console/faults/lanes.js")),
     ("/console/faults/network.js", include_str!("console/faults/network.js")),
+    ("/console/faults/race.js", include_str!("console/faults/race.js")),
+    ("/console/faults/seats.js", include_str!("console/faults/seats.js")),
     ("/console/faults/sentence.js", include_str!("console/faults/sentence.js")),
     ("/console/faults/workload.js", include_str!("console/faults/workload.js")),
     ("/console/http.js", include_str!("console/http.js")),

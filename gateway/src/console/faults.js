@@ -3,6 +3,7 @@
 import { drawing, isCrowded } from "./faults/drawing.js";
 import { lanes } from "./faults/lanes.js";
 import * as network from "./faults/network.js";
+import { seats } from "./faults/seats.js";
 import { cause, effect } from "./faults/sentence.js";
 import { start, stop, workload } from "./faults/workload.js";
 import { live, nodeNames } from "./live.js";
@@ -68,15 +69,30 @@ export function view() {
         network.regionNames().length > 1 && note("Click the name of a region to cut off or slow all of it."),
         !isAlone && note("Keyboard: `Tab` to it, then `C`, `S` or `P`."),
       ),
-      html("div", { class: "card" },
-        html("div", { class: "spread" },
-          button(workload.stream ? "Stop workload" : "Start workload", "run", { class: !workload.stream && "primary" }),
-          choice("Write through", "writer", nodeNames(), member(state.writer)),
-        ),
-        lanes(),
-      ),
+      results(),
     ),
   ];
+}
+
+/** The two parts of the workload: two writers of one key, and one writer with its readers. */
+function results() {
+  return html("div", { class: "results" },
+    html("div", { class: "card" },
+      html("div", { class: "spread" },
+        html("p", { class: "part" }, "Two writers: who gets the last seat?"),
+        button(workload.stream ? "Stop workload" : "Start workload", "run", { class: !workload.stream && "primary" }),
+      ),
+      seats(live.cluster.node),
+    ),
+    html("div", { class: "card" },
+      html("div", { class: "spread" },
+        html("h2", { class: "part" }, "One writer: are the reads fresh?"),
+        choice("Write through", "writer", nodeNames(), member(state.writer)),
+      ),
+      lanes(),
+      note("The textbook's quorum, 2 of 3 replicas, is `r2w2` here. `quorum` also repairs replicas before it answers."),
+    ),
+  );
 }
 
 function switchedOff() {

@@ -37,7 +37,6 @@ export function lanes() {
 
 function introduction() {
   return html("div", { class: "introduction" },
-    html("h2", {}, "The same work at each level"),
     note("Each level gets a key. One writer counts it up, and a reader on each replica reads it, five times a " +
       "second. A read is stale if it misses a write that was already acknowledged."),
     compared().map((it) => html("p", { class: "spread" }, levelName(it, LEVELS.indexOf(it)), PROMISES[it])),

@@ -13,6 +13,8 @@ const VERBS = {
   slow: ["has slow", "have slow"],
 };
 
+const INVITATION = "Start the workload to see two writers race at each level. Then cut off a node to see stale reads.";
+
 export function cause() {
   const silent = live.cluster.nodes.filter(({ node, report }) => !report && !isPaused(node)).map(({ node }) => node);
   const clauses = [
@@ -42,11 +44,11 @@ function linkClauses(state, words) {
 }
 
 export function effect() {
-  if (!workload.stream) return `${workload.ending} Start the workload, cut off a node, and watch the levels differ.`;
+  if (!workload.stream) return `${workload.ending} ${INVITATION}`;
   if (!workload.lanes.some(({ steady }) => steady)) return "The workload is starting.";
   const groups = [...Map.groupBy(compared(), (level) => behaviour(level, 0)).values()];
   const homes = workload.readers.length < nodeNames().length ? ` The keys live on ${listed(workload.readers)}.` : "";
-  if (groups.length === 1) return `Every level ${behaviour(compared()[0], 0)}.${homes}`;
+  if (groups.length === 1) return `With one writer, every level ${behaviour(compared()[0], 0)}.${homes}`;
   const names = (levels) => listed(levels.map((it) => `\`${it}\``));
   const clause = (levels) => `${names(levels)} ${behaviour(levels[0], levels.length > 1 ? 1 : 0)}`;
   return `${groups.map(clause).join("; ")}.`;

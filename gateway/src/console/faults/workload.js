@@ -5,6 +5,7 @@
 import { events } from "../http.js";
 import { live } from "../live.js";
 import { redraw } from "../screen.js";
+import { sellSeats } from "./race.js";
 
 export const TICK_MS = 500;
 export const TICKS = 50;
@@ -33,13 +34,15 @@ export async function start(writer) {
   try {
     const options = { method: "POST", signal: stream.signal };
     for await (const [name, data] of events(`/v1/faults/workload?writer=${writer}`, options)) {
-      if (name === "start") begin(data);
+      if (name === "start") begin(data, stream.signal);
       else record(data);
     }
   } catch (error) {
     ending = error.status ? error.message : "The workload ended when the connection was lost.";
   }
   clearInterval(clock);
+  // The node may have ended the stream. The race for the seat ends with it.
+  stream.abort();
   if (workload.stream === stream) Object.assign(workload, { stream: null, ending });
   redraw();
 }
@@ -54,10 +57,11 @@ export function markEvent(words) {
   if (workload.stream) workload.events = [...workload.events.slice(-TICKS), { tick: tickOf(), words }];
 }
 
-function begin({ levels, writer, readers }) {
+function begin({ levels, writer, readers, prefix }, signal) {
   const clients = [{ op: "write", node: writer }, ...readers.map((node) => ({ op: "read", node }))];
   workload.readers = readers;
   workload.lanes = levels.flatMap((level) => clients.map((client) => ({ level, ...client, ticks: new Map() })));
+  sellSeats(prefix, signal);
 }
 
 function record(probe) {
