@@ -9,6 +9,7 @@
 //! | the record as a history, measured and held against the story | `story/judgement.rs` |
 //! | the drawing | `story/timeline.rs`, `story/canvas.rs` |
 //! | the explanation | `story/words.rs` |
+//! | the table that ends some stories | `story/summary.rs` |
 //! | the same as a page | `story/page.rs` |
 //!
 //! The schedules are in `quorate_lab::story`.
@@ -16,6 +17,7 @@
 mod canvas;
 mod judgement;
 mod page;
+mod summary;
 mod timeline;
 mod words;
 
@@ -25,7 +27,6 @@ use clap::Args;
 use judgement::Judged;
 use quorate_checker::Overall;
 use quorate_checker::measure::report::PromiseVerdict;
-use quorate_lab::story::record::{Ending, Stamps};
 use quorate_lab::story::{Story, StoryCluster, StoryError};
 use quorate_protocol::ScopedLevel;
 use serde::Serialize;
@@ -58,7 +59,7 @@ pub(crate) struct StoryCommand {
     #[arg(long, conflicts_with_all = ["name", "html"])]
     list: bool,
 
-    /// Write the same as a page that opens from disk, with the measures of every level.
+    /// Also write the story as a page that opens from disk: its question, its drawings and its lesson.
     #[arg(long, value_name = "FILE", requires = "name")]
     html: Option<PathBuf>,
 }
@@ -169,7 +170,7 @@ pub(crate) async fn run(command: StoryCommand, globals: &Globals) -> Result<Exit
         _ = stop.next() => return Err(process::interrupted("the story")),
     };
     if let Some(path) = &command.html {
-        let page = page::render(scenes.iter().map(|scene| &scene.judged));
+        let page = page::render(story, &scenes);
         std::fs::write(path, page).map_err(|source| CliError::Unwritable { path: path.clone(), source })?;
         output::note(format_args!("the page is in {}", path.display()));
     }
@@ -311,56 +312,7 @@ fn drawn(scene: &Scene) -> String {
 
 fn ending(story: Story, scenes: &[Scene]) -> String {
     let words = words::words(story);
-    let table = match story {
-        Story::Partition => Some(sides(scenes)),
-        Story::Distance => Some(prices(scenes)),
-        Story::LastWriteWins => Some(stamps(scenes)),
-        _ => None,
-    };
-    let table = table.map_or_else(String::new, |table| format!("\n{table}\n"));
+    let table = summary::of(story, scenes).map_or_else(String::new, |table| format!("\n{table}\n"));
     let wrapped = |text: &str| words::wrapped(text, timeline::WIDTH, "");
     format!("{table}\n{}\n{}", wrapped(words.moral), wrapped(&format!("Read on: {}.", words.read_on)))
-}
-
-/// What each level served on both sides of the partition.
-fn sides(scenes: &[Scene]) -> String {
-    let mut table = Columns::new(&["level", "alone: read", "write", "majority: read", "write", "afterwards"]);
-    for scene in scenes {
-        let run = &scene.judged.run;
-        let played = run.operations.iter().filter(|operation| operation.end > run.begin);
-        let served = played.map(|operation| match (operation.answer.ending, run.clients[operation.client].as_str()) {
-            (Ending::Ok, "C") => operation.answer.texts().join(" + "),
-            (Ending::Ok, _) => "served".to_owned(),
-            (Ending::NotApplied, _) => "refused".to_owned(),
-            (Ending::Unknown | Ending::Conflict, _) => "unknown".to_owned(),
-        });
-        table.row(std::iter::once(run.level.to_string()).chain(served));
-    }
-    table.to_string()
-}
-
-/// How long the write and the read took at each level and distance.
-fn prices(scenes: &[Scene]) -> String {
-    let distances = scenes.iter().take(1).flat_map(|scene| &scene.judged.run.faults);
-    let headings =
-        Vec::from_iter(distances.flat_map(|it| [format!("#{} apart: write", it.target), "#read".to_owned()]));
-    let mut table = Columns::new(&Vec::from_iter(["level"].into_iter().chain(headings.iter().map(String::as_str))));
-    for run in scenes.iter().map(|scene| &scene.judged.run) {
-        let played = run.operations.iter().filter(|operation| operation.end > run.begin);
-        let times = played.map(|operation| format!("{:.1}ms", (operation.end - operation.call).as_secs_f64() * 1e3));
-        table.row(std::iter::once(run.level.to_string()).chain(times));
-    }
-    table.to_string()
-}
-
-/// The three stamps of each write.
-fn stamps(scenes: &[Scene]) -> String {
-    let mut table = Columns::new(&["write", "wall clock", "Lamport", "version vector"]);
-    for Stamps { value, wall_ms, lamport: (counter, node), vector } in
-        scenes.iter().flat_map(|scene| &scene.judged.run.stamps)
-    {
-        let wall = humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + std::time::Duration::from_millis(*wall_ms));
-        table.row([value.clone(), wall.to_string(), format!("({counter}, {node})"), vector.clone()]);
-    }
-    table.to_string()
 }

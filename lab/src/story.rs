@@ -131,12 +131,12 @@ impl Story {
     pub fn sentence(self) -> &'static str {
         match self {
             Self::StaleRead => "a write is acknowledged, and a read elsewhere still shows the old value",
-            Self::QuorumIsNotEnough => "every read asks a majority, and still the later one shows the older value",
+            Self::QuorumIsNotEnough => "at r2w2 every read asks a majority, and still a later read shows older data",
             Self::BlindWrite => "a put replaces an earlier one only if it reads a majority first",
             Self::LostUpdate => "two clients read a number, change it and write it back; one change is lost",
             Self::Siblings => "two carts that grew from one are kept side by side until somebody merges them",
             Self::UnknownOutcome => "a coordinator dies before it answers; the retry is applied once",
-            Self::PausedClient => "who held the lock too long ago is turned away by his fencing token",
+            Self::PausedClient => "a client whose lock has expired is refused, because its fencing token is old",
             Self::Partition => "what each level still serves on both sides of a partition",
             Self::TwoPhaseCommit => "a coordinator dies between the phases: two-phase commit blocks, ours does not",
             Self::Distance => "the price of linearizability grows with the round trip between regions",

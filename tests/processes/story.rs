@@ -186,6 +186,9 @@ async fn a_story_is_drawn_for_any_terminal_and_written_as_a_page() {
         assert!(text.contains(part), "{part:?} is missing: {ran}");
     }
     let html = std::fs::read_to_string(&page).expect("a page");
+    for part in ["<h1>Can a read miss", "x is 1 everywhere", "W via n1", "missed W's write 2", "n3 holds", "DDIA"] {
+        assert!(html.contains(part), "{part:?} is not in the page");
+    }
     let report =
         html.split("id=\"report\">").nth(1).and_then(|rest| rest.split("</script>").next()).expect("a report inside");
     let report: Value = serde_json::from_str(report).expect("JSON");

@@ -46,20 +46,18 @@ impl Scale {
         let columns = (share * (self.right - self.left) as f64).round() as usize;
         self.left + columns
     }
+}
 
-    /// Milliseconds between the numbers of the axis: 1, 2 or 5 of a power of ten.
-    fn step_ms(self) -> u64 {
-        let ms = (self.end - self.begin).as_millis().max(1);
-        let ticks = ((self.right - self.left) / TICK_COLUMNS_MIN).max(1) as u128;
-        let mut power = 1;
-        loop {
-            for step in [power, 2 * power, 5 * power] {
-                if u128::from(step) * ticks >= ms {
-                    return step;
-                }
+/// The time between the numbers of an axis with at most `ticks` steps: 1, 2 or 5 times a power of ten milliseconds.
+pub(super) fn axis_step(length: Duration, ticks: usize) -> Duration {
+    let mut power = 1;
+    loop {
+        for step in [power, 2 * power, 5 * power] {
+            if u128::from(step) * ticks.max(1) as u128 >= length.as_millis() {
+                return Duration::from_millis(step);
             }
-            power *= 10;
         }
+        power *= 10;
     }
 }
 
@@ -94,11 +92,11 @@ pub(super) fn draw(judged: &Judged) -> Canvas {
 }
 
 /// The operations of the run itself, without its preparation.
-fn played(run: &Run) -> impl Iterator<Item = (usize, &Operation)> {
+pub(super) fn played(run: &Run) -> impl Iterator<Item = (usize, &Operation)> {
     run.operations.iter().enumerate().filter(|(_, operation)| operation.end > run.begin)
 }
 
-fn lane_name(run: &Run, client: usize) -> String {
+pub(super) fn lane_name(run: &Run, client: usize) -> String {
     let mut asked: Vec<_> =
         played(run).filter(|(_, operation)| operation.client == client).map(|(_, operation)| operation.via).collect();
     asked.dedup();
@@ -110,7 +108,7 @@ fn lane_name(run: &Run, client: usize) -> String {
     }
 }
 
-fn last_moment(run: &Run) -> Duration {
+pub(super) fn last_moment(run: &Run) -> Duration {
     let ends = played(run).map(|(_, operation)| operation.end);
     let copies = run.copies.iter().filter_map(|copies| copies.seen.last().map(|(since, _)| *since));
     let faults = run.faults.iter().map(|fault| fault.begin.max(fault.end.unwrap_or(fault.begin)));
@@ -119,7 +117,7 @@ fn last_moment(run: &Run) -> Duration {
 }
 
 /// The faults by name, those of one name together.
-fn faults(run: &Run) -> Vec<(String, Vec<&Fault>)> {
+pub(super) fn faults(run: &Run) -> Vec<(String, Vec<&Fault>)> {
     let mut named: Vec<(String, Vec<&Fault>)> = Vec::new();
     for fault in &run.faults {
         let name = match fault.kind {
@@ -140,7 +138,7 @@ fn faults(run: &Run) -> Vec<(String, Vec<&Fault>)> {
 }
 
 /// The read that the checker objects to first, and the write that it should have shown; as positions in the record.
-fn missed(judged: &Judged) -> Option<(usize, usize)> {
+pub(super) fn missed(judged: &Judged) -> Option<(usize, usize)> {
     let example = judged.measured.counter_examples.first()?;
     let position = |at: usize| {
         let mut recorded = judged
@@ -173,8 +171,25 @@ fn missed_by(example: &CounterExample) -> Option<(usize, usize)> {
     Some((last.at, newest))
 }
 
-/// What an operation did and was told, in a few words.
+/// An operation in a few words, with the replicas that answered it: `read 1: n2+n3`.
 pub(super) fn label(run: &Run, operation: &Operation) -> String {
+    let (did, replicas) = (deed(run, operation), answered_by(operation));
+    if replicas.is_empty() { did } else { format!("{did}: {}", replicas.join("+")) }
+}
+
+/// The replicas that had answered when the operation succeeded, sorted. Empty if it did not succeed.
+pub(super) fn answered_by(operation: &Operation) -> Vec<String> {
+    if operation.answer.ending != Ending::Ok || matches!(operation.act, Act::Other(_)) {
+        return Vec::new();
+    }
+    let answered = operation.answer.replicas.iter().filter(|report| report.status == ReplicaStatus::Answered);
+    let mut nodes = Vec::from_iter(answered.map(|report| report.node));
+    nodes.sort_unstable();
+    nodes.iter().map(ToString::to_string).collect()
+}
+
+/// What an operation did and was told, in a few words.
+pub(super) fn deed(run: &Run, operation: &Operation) -> String {
     let values = || {
         if operation.answer.values.is_empty() { "nothing".to_owned() } else { operation.answer.texts().join(" + ") }
     };
@@ -197,21 +212,14 @@ pub(super) fn label(run: &Run, operation: &Operation) -> String {
     let key = if has_others { operation.key.rsplit(['/']).next().unwrap_or_default() } else { "" };
     let did = if has_others { format!("{}: {did}", key.split(':').next().unwrap_or_default()) } else { did };
     match operation.answer.ending {
-        Ending::Ok => {
-            let answered = operation.answer.replicas.iter();
-            let mut answered: Vec<_> =
-                answered.filter(|report| report.status == ReplicaStatus::Answered).map(|report| report.node).collect();
-            answered.sort_unstable();
-            let answered: Vec<String> = answered.iter().map(ToString::to_string).collect();
-            if answered.is_empty() { did } else { format!("{did}: {}", answered.join("+")) }
-        }
+        Ending::Ok => did,
         Ending::Conflict => format!("{did}: no, it is {}", values()),
         Ending::NotApplied => format!("{did}: refused"),
         Ending::Unknown => format!("{did}: outcome unknown"),
     }
 }
 
-fn ink(operation: &Operation) -> Ink {
+pub(super) fn ink(operation: &Operation) -> Ink {
     match (&operation.act, operation.answer.ending) {
         (_, Ending::NotApplied | Ending::Conflict) => Ink::Fault,
         (_, Ending::Unknown) => Ink::Wrong,
@@ -232,7 +240,8 @@ impl Drawing<'_> {
     fn axis(&mut self) {
         let row = self.canvas.line();
         self.canvas.put(row, self.scale.left - "ms ".len(), "ms", Ink::Faint);
-        let step = Duration::from_millis(self.scale.step_ms());
+        let Scale { left, right, begin, end } = self.scale;
+        let step = axis_step(end - begin, (right - left) / TICK_COLUMNS_MIN);
         let mut moment = Duration::ZERO;
         while self.scale.begin + moment <= self.scale.end {
             let text = moment.as_millis().to_string();

@@ -19,6 +19,19 @@ pub(super) struct Words {
     pub(super) read_on: &'static str,
 }
 
+const QUORUM_IS_NOT_ENOUGH: Words = Words {
+    scene: "x is 1 everywhere. W has read that and replaces it with 2 through n1, whose message to n2 is lost \
+        and whose message to n3 is late. A reads through n1; when A has its answer, B reads through n2. The quorum \
+        in the name of this story is the textbook's, R + W > N. Quorate calls that level r2w2.",
+    moral: "The textbook's quorum, r2w2, is not enough: A read 2 and B, later, read 1, because a write that is under \
+        way has reached only some replicas. Quorate's level `quorum` is enough here, because it adds a synchronous \
+        read repair: A's read waited until a majority had 2, so B's majority could not miss it. At `linearizable` \
+        nobody reads 2 before the write is decided, and everybody does afterwards. Even `quorum` cannot make a read \
+        and a write one step: two clients can read the same number, both write, and lose an update. `quorate story \
+        lost-update` shows that, and how cas at `linearizable` prevents it.",
+    read_on: "DDIA chapter 9, figure 9-6 (second edition: chapter 10, figure 10-6)",
+};
+
 const TWO_PHASE_COMMIT: Words = Words {
     scene: "Two accounts have 100 each. A moves 10 from one to the other, through n1. Both keys vote yes, and \
         n1 is killed before it hears that. B then reads both accounts. C and D do the same with a classical \
@@ -120,16 +133,7 @@ pub(super) fn words(story: Story) -> Words {
                 price: W waited twice, since a blind write also reads first (`quorate story blind-write`).",
             read_on: "DDIA chapter 5, \"quorums for reading and writing\"; how far behind `one` is: PBS (Bailis, 2012)",
         },
-        Story::QuorumIsNotEnough => Words {
-            scene: "x is 1 everywhere. W has read that and replaces it with 2 through n1, whose message to n2 is lost \
-                and whose message to n3 is late. A reads through n1; when A has its answer, B reads through n2.",
-            moral: "At r2w2 two replicas answered each read and any two pairs of them overlap, yet A was shown 2 and \
-                B, later, 1: a write that is under way is on some replicas and not on others, and the two that B asked \
-                did not have it yet. quorum sees to it before it answers: A waited until a second replica had what A \
-                was to be shown, and B's majority could not miss it. linearizable goes further: nobody is shown 2 \
-                before it is decided, and once somebody was, everybody is.",
-            read_on: "DDIA chapter 9, figure 9-6 (second edition: chapter 10, figure 10-6)",
-        },
+        Story::QuorumIsNotEnough => QUORUM_IS_NOT_ENOUGH,
         Story::LostUpdate => Words {
             scene: "10 are in stock. A and B both read that. A sells one and writes 9; B sells two, and writes what is \
                 left of the 10 that it has read. 7 should be left.",
@@ -178,6 +182,40 @@ pub(super) fn words(story: Story) -> Words {
         Story::RegionCutOff => REGION_CUT_OFF,
         Story::LastWriteWins => LAST_WRITE_WINS,
     }
+}
+
+/// The question that a story answers. It is the title of the story's page.
+pub(super) fn question(story: Story) -> &'static str {
+    match story {
+        Story::StaleRead => "Can a read miss a write that was already acknowledged?",
+        Story::QuorumIsNotEnough => "Is the textbook's quorum enough to keep reads from going back?",
+        Story::BlindWrite => "Does a put always replace the value that was there before?",
+        Story::LostUpdate => "Can an update be lost although every read is fresh?",
+        Story::Siblings => "What happens when two clients change the same cart at once?",
+        Story::UnknownOutcome => "Is it safe to retry a write whose answer never came?",
+        Story::PausedClient => "What stops a client that does not know that its lock has expired?",
+        Story::Partition => "Which levels still answer when the network splits?",
+        Story::TwoPhaseCommit => "Who finishes a transaction whose coordinator has died?",
+        Story::Distance => "What does each level cost when the replicas are far apart?",
+        Story::RegionCutOff => "What still works in a region that is cut off?",
+        Story::Album => "Can a reader see an effect before its cause?",
+        Story::BoundedStaleness => "Can a read be local, and still never be very old?",
+        Story::LastWriteWins => "Can timestamps tell which write to keep?",
+    }
+}
+
+/// What a level of the stories does, in a sentence. Each story has three replicas.
+pub(super) fn meaning(level: &str) -> Option<&'static str> {
+    Some(match level {
+        "one" => "A read or a write waits for one of the three replicas.",
+        "within:2s" => "One replica answers a read alone if it is at most two seconds behind.",
+        "local_quorum" => "A read or a write waits for a majority of the replicas in the client's region.",
+        "r2w2" => "The textbook's quorum: a read or a write waits for two of the three replicas.",
+        "quorum" => "Two of the three replicas. A read repairs them before it answers, and a put reads them first.",
+        "all" => "A read or a write waits for all three replicas.",
+        "linearizable" => "Two of the three replicas agree on one order of all operations, by Paxos.",
+        _ => return None,
+    })
 }
 
 /// What the checker says of a run, in a line or two.
@@ -236,6 +274,13 @@ mod tests {
     fn text_is_broken_between_words() {
         assert_eq!(wrapped("one two  three\nfour", 9, "  "), "  one two\n  three\n  four");
         assert_eq!(wrapped("alonglongword", 5, ""), "alonglongword");
+    }
+
+    #[test]
+    fn every_level_of_a_story_is_explained() {
+        for level in Story::ALL.into_iter().flat_map(Story::levels) {
+            assert!(meaning(&level.to_string()).is_some(), "{level}");
+        }
     }
 
     #[test]
