@@ -56,10 +56,10 @@ async fn every_kind_of_fault_shows_and_is_mended() {
     let expected = [
         "a round trip from ",
         "n2's process was gone; ",
-        "n1|n2,n3 counted each other as down after ",
+        "n1|n2,n3 could not reach each other after ",
         "all threads of n3 stood still; ",
         "n2's clock was ",
-        "n1 and n2 counted each other as down after ",
+        "n1 and n2 could not reach each other after ",
         "n1's clock was ",
     ];
     for (effect, expected) in effects.iter().zip(expected) {

@@ -62,20 +62,20 @@ impl Evidence {
         self.found = match &self.target {
             Target::Kill(node) => self
                 .counted_as_down(view, *node)
-                .map(|by| format!("{node}'s process was gone; {by} counted it as down after {after}")),
+                .map(|by| format!("{node}'s process was gone; {by} could not reach it after {after}")),
             Target::Pause(node) => {
                 let by = self.counted_as_down(view, *node);
-                by.map(|by| format!("all threads of {node} stood still; {by} counted it as down after {after}"))
+                by.map(|by| format!("all threads of {node} stood still; {by} could not reach it after {after}"))
             }
             Target::Partition(sides) | Target::Cut { sides, .. } => {
                 let pairs = across(sides);
                 let names = Target::Partition(sides.clone());
-                self.all_apart(view, &pairs).then(|| format!("{names} counted each other as down after {after}"))
+                self.all_apart(view, &pairs).then(|| format!("{names} could not reach each other after {after}"))
             }
             Target::OneWay { from, to } => {
                 let (from, to) = (*from, *to);
                 let apart = self.all_apart(view, &[(from, to), (to, from)]);
-                apart.then(|| format!("{from} and {to} counted each other as down after {after}"))
+                apart.then(|| format!("{from} and {to} could not reach each other after {after}"))
             }
             Target::Slow { node, delay } => self.slower(view, *node, *delay, &after),
             Target::Skew { .. } => None,
@@ -119,7 +119,7 @@ impl Evidence {
             });
         grown.or_else(|| {
             let by = (delay >= HEARTBEAT_MAX).then(|| self.counted_as_down(view, node)).flatten()?;
-            Some(format!("{by} counted {node} as down after {after}"))
+            Some(format!("{by} could not reach {node} after {after}"))
         })
     }
 }
@@ -182,7 +182,7 @@ mod tests {
             evidence.look(&view(|_, peer| peer != N1, 1), AFTER);
             assert_eq!(evidence.found(), None, "nobody missed n2");
             evidence.look(&View::at(Instant::now()).with(N3, 1, &[(N1, true, 1), (N2, false, 1)]), AFTER);
-            assert!(evidence.found().expect("seen").ends_with("n3 counted it as down after 1.6s"), "{evidence:?}");
+            assert!(evidence.found().expect("seen").ends_with("n3 could not reach it after 1.6s"), "{evidence:?}");
         }
     }
 
@@ -205,7 +205,7 @@ mod tests {
         evidence.look(&view(|observer, peer| observer == N3 || (observer != N1 && peer != N1), 1), AFTER);
         assert_eq!(evidence.found(), None, "n3 does not know yet");
         evidence.look(&view(|observer, peer| observer != N1 && peer != N1, 1), AFTER);
-        assert_eq!(evidence.found(), Some("n1|n2,n3 counted each other as down after 1.6s"));
+        assert_eq!(evidence.found(), Some("n1|n2,n3 could not reach each other after 1.6s"));
     }
 
     #[test]
@@ -229,7 +229,7 @@ mod tests {
         evidence.look(&view(|observer, _| observer != N1, 1), AFTER);
         assert_eq!(evidence.found(), None);
         evidence.look(&view(|observer, peer| observer == N3 || peer == N3, 1), AFTER);
-        assert_eq!(evidence.found(), Some("n1 and n2 counted each other as down after 1.6s"));
+        assert_eq!(evidence.found(), Some("n1 and n2 could not reach each other after 1.6s"));
     }
 
     #[test]
@@ -243,7 +243,7 @@ mod tests {
         assert_eq!(evidence.found(), Some("a round trip from n1 to n3 took 201ms, 1.0ms before"));
         let mut slower = searching(slow(5_000));
         slower.look(&view(|_, peer| peer != N3, 1), AFTER);
-        assert_eq!(slower.found(), Some("n1 counted n3 as down after 1.6s"), "no heartbeat waits for five seconds");
+        assert_eq!(slower.found(), Some("n1 could not reach n3 after 1.6s"), "no heartbeat waits for five seconds");
     }
 
     #[test]
