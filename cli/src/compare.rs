@@ -533,7 +533,7 @@ fn write(report: &Report, stores: &Stores, out: &Path) -> Result<PathBuf, Failur
     std::fs::write(&data, &json).map_err(written(&data))?;
     let (picture, ladder) = (out.join("ladder.svg"), ladder::draw(report));
     ladder.iter().try_for_each(|svg| std::fs::write(&picture, svg)).map_err(written(&picture))?;
-    std::fs::write(&drawn, page::render_with_ladder(&json, &ladder.unwrap_or_default())).map_err(written(&drawn))?;
+    std::fs::write(&drawn, page::render(&json, &ladder.unwrap_or_default())).map_err(written(&drawn))?;
     Ok(drawn)
 }
 

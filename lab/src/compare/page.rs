@@ -14,9 +14,10 @@
 const TEMPLATE: &str = include_str!("page/report.html");
 
 /// What the template names, with what it holds.
-const FILES: [(&str, &str); 26] = [
+const FILES: [(&str, &str); 28] = [
     ("page.css", include_str!("../../../gateway/web/page.css")),
     ("charts.css", include_str!("../../../gateway/web/charts.css")),
+    ("report.css", include_str!("page/report.css")),
     ("timeline.css", include_str!("page/timeline.css")),
     ("elements.js", include_str!("../../../gateway/web/elements.js")),
     ("units.js", include_str!("../../../gateway/web/units.js")),
@@ -26,6 +27,7 @@ const FILES: [(&str, &str); 26] = [
     ("chart.js", include_str!("../../../gateway/web/chart.js")),
     ("faults.js", include_str!("page/faults.js")),
     ("tables.js", include_str!("page/tables.js")),
+    ("answers.js", include_str!("page/answers.js")),
     ("regions.js", include_str!("page/regions.js")),
     ("availability.js", include_str!("page/availability.js")),
     ("latency.js", include_str!("page/latency.js")),
@@ -44,13 +46,10 @@ const FILES: [(&str, &str); 26] = [
 ];
 
 /// The page that shows a report, given as JSON in the format of `docs/lab/report-format.md`.
-pub fn render(report_json: &str) -> String {
-    render_with_ladder(report_json, "")
-}
-
-/// The same with the picture of all levels, as SVG.
+///
+/// `ladder` is the picture of all levels as SVG, or empty.
 #[must_use]
-pub fn render_with_ladder(report_json: &str, ladder: &str) -> String {
+pub fn render(report_json: &str, ladder: &str) -> String {
     let mut page = TEMPLATE.replace("LADDER_SVG", ladder);
     for (name, text) in FILES {
         let style = (format!("<link rel=\"stylesheet\" href=\"{name}\">"), format!("<style>\n{text}</style>"));
@@ -76,7 +75,7 @@ mod tests {
 
     #[test]
     fn a_page_names_no_other_file_that_it_needs() {
-        let page = render(EXAMPLE);
+        let page = render(EXAMPLE, "");
         let tags =
             page.lines().filter(|line| line.starts_with("<script src") || line.starts_with("<link rel=\"stylesheet\""));
         assert_eq!(tags.collect::<Vec<_>>(), Vec::<&str>::new(), "add these to FILES");
@@ -89,7 +88,7 @@ mod tests {
 
     #[test]
     fn no_text_of_a_report_ends_the_script_that_holds_it() {
-        let page = render("{\"key\":\"</script><script>alert(1)</script>\u{2028}\u{2029}<!--\"}");
+        let page = render("{\"key\":\"</script><script>alert(1)</script>\u{2028}\u{2029}<!--\"}", "");
         assert!(
             page.contains("{\"key\":\"\\u003c/script>\\u003cscript>alert(1)\\u003c/script>\\u2028\\u2029\\u003c!--\"}")
         );
@@ -97,7 +96,7 @@ mod tests {
 
     #[test]
     fn a_report_that_speaks_of_the_template_is_left_alone() {
-        let page = render("{\"key\":\"REPORT_JSON\"}");
+        let page = render("{\"key\":\"REPORT_JSON\"}", "");
         assert!(page.contains("{\"key\":\"REPORT_JSON\"}"));
     }
 

@@ -367,5 +367,7 @@ def test_the_console_and_a_report_fit_a_phone(noisy_page, cluster, tmp_path):
         expect(noisy_page.locator("table").first).to_be_visible()
         expect(noisy_page.locator(".bar nav a").last).to_be_in_viewport(ratio=1)
         assert noisy_page.evaluate("document.documentElement.scrollWidth") <= 390, address
+    click(noisy_page, "All measurements", "link")
+    expect(noisy_page.locator("#kept")).to_be_visible()
     cells = [cell.bounding_box() for cell in noisy_page.locator("#kept td, #cost td").all()]
     assert cells and all(cell["x"] + cell["width"] <= 390 for cell in cells)

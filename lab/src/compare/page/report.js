@@ -4,10 +4,10 @@
 /** What this page understands. */
 const FORMAT = 1;
 
-const SECTIONS = [
+/** The sections that are folded away: id, title, note and content. */
+const FOLDS = [
   [
     "ladder",
-    "Ladder",
     "All levels in one picture",
     "An anomaly that a level did not show here may still be possible. ladder.svg has the same picture.",
     () =>
@@ -15,24 +15,22 @@ const SECTIONS = [
   ],
   [
     "verdicts",
-    "Verdicts",
-    "What each level kept",
-    "Every level is held to its own promise: a stale read at a level that promises nothing about it is a " +
-      "datum, not a failure. Γ is by how much all operations would have to be longer for the history to be " +
-      "linearizable. A blind write failed to replace if a read showed it beside a value acknowledged before it.",
+    "Every anomaly, counted",
+    "Each level is held to its own promise: a stale read is no failure at a level that allows it. A put failed to " +
+      "replace if a read showed it beside a value that was acknowledged before the put began. Γ (gamma) is the " +
+      "distance from linearizability: how much longer every operation would have to last for one order to fit.",
     keptTable,
   ],
   [
     "costs",
-    "Cost",
-    "What it cost",
-    "Latency is that of all answered operations, from the moment at which each was due. Refused and unknown " +
-      "operations have no latency.",
+    "Latency, messages and disk syncs",
+    "Latency counts from the moment at which an operation was due, and only answered operations have one. The " +
+      `levels ran one after another, so a factor of up to ${NOISE_FACTOR} between two medians may be noise. At p99 ` +
+      "and beyond, the noise is larger.",
     costs,
   ],
   [
     "regions",
-    "Regions",
     "What each region got",
     "Below each number is what round trips and cuts alone predict for the same operations. Latency is measured " +
       "between faults; the rest over the whole run.",
@@ -40,43 +38,36 @@ const SECTIONS = [
   ],
   [
     "availability",
-    "Availability",
-    "Availability",
+    "Availability over time",
     "Operations by the second in which they were due. All levels ran the same work under the same schedule of faults.",
     availability,
   ],
   [
     "latency",
-    "Latency",
-    "Latency",
+    "The distribution of latency",
     "The share of operations that took longer, both axes logarithmic: further left is faster, and further " +
       "down is deeper in the tail. The marks are p50, p99 and p99.9.",
     latencies,
   ],
   [
     "staleness",
-    "Staleness",
-    "Freshness of reads",
+    "How soon reads were fresh",
     "How likely a read showed the newest acknowledged write of its key, by the time since that acknowledgement.",
     staleness,
   ],
-  [
-    "counter-examples",
-    "Counter-examples",
-    "Counter-examples",
-    "Who wrote and read what. Filled: a write; hollow: a read; notched: a compare-and-set; open at the end: " +
-      "outcome unknown.",
-    (report) => new Timeline(report.levels).element,
-  ],
+  ["run", "The settings of the run", "The same seed gives the same operations and faults.", facts],
 ];
 
+/** The letters of a mix such as `50r25w25c`. */
+const MIX_WORDS = { r: "reads", w: "writes", c: "updates", m: "read-modify-writes" };
+
 /** Those that the report has something for. */
-function sectionsOf({ levels }) {
+function foldsOf({ levels }) {
   const has = {
     ladder: document.getElementById("ladder-picture").content.childElementCount > 0,
     regions: levels.some((level) => level.regions?.length > 0),
   };
-  return SECTIONS.filter(([id]) => has[id] ?? true);
+  return FOLDS.filter(([id]) => has[id] ?? true);
 }
 
 /** The answer, in one sentence. */
@@ -85,7 +76,7 @@ function headline({ levels, verdict }) {
   const broken = named("violation");
   if (broken.length > 0) return `${listed(broken)} broke ${broken.length === 1 ? "its" : "their"} own promise.`;
   const invalid = named("invalid");
-  if (invalid.length > 0) return `No verdict: the run of ${listed(invalid)} was not what it was to be.`;
+  if (invalid.length > 0) return `No verdict: the run of ${listed(invalid)} did not go as planned.`;
   const undecided = named("undecided");
   if (verdict !== "kept")
     return `Nobody knows whether ${listed(undecided)} kept ${undecided.length === 1 ? "its" : "their"} own promise.`;
@@ -94,45 +85,30 @@ function headline({ levels, verdict }) {
     : `All ${levels.length} levels kept their own promise.`;
 }
 
-/** What else is worth knowing before the tables: who was stale, and what linearizability cost here. */
-function lede({ levels, ratios }) {
-  const strong = (text) => html("strong", {}, text.replaceAll(" ", "\u00a0"));
-  const names = (these) =>
-    these.map((level, n) => [n === 0 ? "" : n === these.length - 1 ? " and " : ", ", strong(level.name)]);
-  const judged = levels.filter((level) => level.staleness.reads.judged > 0);
-  const stale = judged.filter((level) => level.staleness.reads.count > 0);
-  const fresh = judged.filter((level) => level.staleness.reads.count === 0);
-  const shares = stale.map((level, n) => [
-    n > 0 && ", ",
-    strong(percent(level.staleness.reads.percent)),
-    " at ",
-    strong(level.name),
-  ]);
-  const losses = levels
-    .filter((level) => level.lost_writes.count > 0)
-    .map((level, n) => [n > 0 && ", ", strong(count(level.lost_writes.count)), " at ", strong(level.name)]);
-  const price = ratios.find((ratio) => ratio.level === "linearizable" && ratio.p50 !== null);
+/** "50 % reads, 25 % writes and 25 % updates". */
+function mixWords(mix) {
+  const shares = [...mix.matchAll(/(\d+)([rwcm])/g)];
+  return listed(shares.map(([, share, letter]) => `${share}\u00a0% ${MIX_WORDS[letter]}`)) || mix;
+}
+
+/** What was done, in two sentences. */
+function lede({ run }) {
+  const kinds = {
+    kill: "a killed node",
+    pause: "a paused node",
+    partition: "a network partition",
+    "one-way": "a link that loses messages in one direction",
+    slow: "a slow node",
+    skew: "a wrong clock",
+    cut: "a region that is cut off",
+  };
+  const faults = [...new Set(run.faults.map((fault) => kinds[fault.kind] ?? fault.kind))];
   return html(
     "p",
     { class: "lede" },
-    stale.length > 0 && [
-      "Of the reads these were stale: ",
-      shares,
-      fresh.length > 0 && ["; none at ", names(fresh)],
-      ". ",
-    ],
-    stale.length === 0 && fresh.length > 0 && "No read was stale at any level. ",
-    losses.length > 0 && ["Writes were lost after they were acknowledged or read: at least ", losses, ". "],
-    price && [
-      "At the median ",
-      strong(price.level),
-      " took ",
-      strong(`${threeDigits(price.p50)} times`),
-      " as long as ",
-      strong(price.against),
-      price.messages !== null && [", and ", strong(`${threeDigits(price.messages)} times`), " the messages"],
-      ".",
-    ],
+    `At each level, ${plural(run.clients, "client")} used ${plural(run.keys, "key")} on ${plural(run.nodes, "node")} `,
+    `for ${plural(run.seconds, "second")}, with ${mixWords(run.mix)}. `,
+    faults.length === 0 ? "There were no faults." : `Each level met the same faults: ${listed(faults)}.`,
   );
 }
 
@@ -150,7 +126,7 @@ function facts({ run, version, levels, stores }) {
     ["Round trips", roundTrips(levels[0]?.regions ?? [])],
     ["Clients", count(run.clients)],
     ["Keys", count(run.keys)],
-    ["Load", run.rate === null ? `${run.mix}, closed loop` : `${run.mix} at ${count(run.rate)}/s`],
+    ["Load", `${mixWords(run.mix)}, ${run.rate === null ? "closed loop" : `${count(run.rate)} a second`}`],
     ["Faults", faults.length === 0 ? "none" : listed(faults)],
     ["Stores", stores ? listed(stores.map(storeWords)) : null],
     ["Against", run.cluster],
@@ -183,8 +159,9 @@ function alarms({ levels }) {
     });
 }
 
-function bar(report) {
-  const links = sectionsOf(report).map(([id, name]) => html("a", { href: `#${id}` }, name));
+function bar() {
+  const names = { answers: "Answers", "counter-examples": "Counter-example", details: "All measurements" };
+  const links = Object.entries(names).map(([id, name]) => html("a", { href: `#${id}` }, name));
   return html(
     "div",
     { class: "bar" },
@@ -200,7 +177,43 @@ function bar(report) {
 
 function masthead(report) {
   const verdict = html("data", { value: JSON.stringify(report.verdict), "data-of": "verdict" }, headline(report));
-  return html("header", { class: "masthead" }, html("h1", {}, verdict), lede(report), facts(report), alarms(report));
+  return html("header", { class: "masthead" }, html("h1", {}, verdict), lede(report), alarms(report));
+}
+
+function section(id, title, ...content) {
+  return html("section", { id, "aria-labelledby": `${id}-title` }, html("h2", { id: `${id}-title` }, title), content);
+}
+
+/** The answers, one counter-example, and all the rest folded. */
+function sections(report) {
+  const folds = foldsOf(report).map(([id, title, note, content]) =>
+    html(
+      "details",
+      { id, class: "fold" },
+      html("summary", {}, html("h3", {}, title)),
+      html("p", { class: "note" }, note),
+      content(report),
+    ),
+  );
+  const key =
+    "A process is a client, and each write has a value of its own, such as c3.41. A filled bar is a write, and a " +
+    "hollow bar a read. A notched bar is a compare-and-set, and a bar with an open end has an unknown outcome.";
+  const hasExample = report.levels.some((level) => level.counter_examples.length > 0);
+  return [
+    html("section", { id: "answers", "aria-label": "Answers" }, answersTable(report), priceSentence(report)),
+    section(
+      "counter-examples",
+      hasExample ? "A counter-example: answers that a single copy could not have given" : "No counter-example",
+      hasExample && html("p", { class: "note" }, key),
+      new Timeline(report.levels).element,
+    ),
+    section("details", "All measurements", folds),
+  ];
+}
+
+/** Opens the folded sections that are this element or lie within it. `#details` thus opens all. */
+function unfold(target) {
+  for (const fold of document.querySelectorAll(".fold")) fold.open ||= target?.contains(fold) || fold.contains(target);
 }
 
 function histories({ levels }) {
@@ -238,17 +251,12 @@ function draw(report) {
   if (report.format !== FORMAT)
     throw new Error(`this page reads format ${FORMAT} of report.json, not ${report.format}`);
   document.title = `${headline(report)} quorate compare`;
-  const sections = sectionsOf(report).map(([id, , title, note, content]) =>
-    html(
-      "section",
-      { id, "aria-labelledby": `${id}-title` },
-      html("h2", { id: `${id}-title` }, title),
-      html("p", { class: "note" }, note),
-      content(report),
-    ),
-  );
-  const main = html("main", { class: "sheet", id: "top" }, masthead(report), sections, histories(report));
-  document.getElementById("page").replaceChildren(bar(report), main);
+  const main = html("main", { class: "sheet", id: "top" }, masthead(report), sections(report), histories(report));
+  document.getElementById("page").replaceChildren(bar(), main);
+  const follow = () => unfold(document.getElementById(fragment()));
+  window.addEventListener("hashchange", follow);
+  window.addEventListener("beforeprint", () => unfold(main));
+  follow();
   drawPictures();
   document.getElementById(fragment())?.scrollIntoView();
   window.dispatchEvent(new HashChangeEvent("hashchange"));

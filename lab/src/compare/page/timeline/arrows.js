@@ -3,6 +3,8 @@
 "use strict";
 
 const ARROW_WORDS = { missed: "should have seen", saw: "saw the value of", replaced: "replaced" };
+/** The width of the clients' names, left of the lanes. */
+const LANE_NAMES_REM = 6.4;
 
 function arrowHeads() {
   const head = (kind) =>
@@ -63,7 +65,9 @@ function arrowKey() {
 
 /** How long before the read the write it missed was acknowledged: between the lanes, where the arrow begins. */
 function missedLabel({ since }, start, isBelow, right, unit) {
-  const text = since === null ? "missed" : `missed: acknowledged ${duration(since)} before`;
+  const long = since === null ? "missed" : `missed: acknowledged ${duration(since)} before`;
+  const room = Math.max(right - start[0], start[0] - unit * LANE_NAMES_REM);
+  const text = long.length * unit * 0.5 < room ? long : "missed";
   const fits = start[0] + text.length * unit * 0.5 < right;
   const x = start[0] + (fits ? 0.5 : -0.5) * unit;
   const attributes = { "text-anchor": fits ? "start" : "end", class: "missed-words halo" };

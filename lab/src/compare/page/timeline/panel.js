@@ -1,7 +1,7 @@
 // What stands around the picture: the reason in a sentence, the looked-at operation, and the same story as a table.
 "use strict";
 
-function wordsOfStory(story, position, total) {
+function wordsOfStory(story, level) {
   const what =
     story.breaks === "promise"
       ? html("span", { class: "verdict broken" }, "breaks the level's own promise")
@@ -14,12 +14,14 @@ function wordsOfStory(story, position, total) {
     html(
       "p",
       { class: "note" },
-      what,
+      level,
       " ",
-      html("code", {}, story.rule),
-      ` on key `,
+      what,
+      " Key ",
       html("code", {}, story.key),
-      `, ${position + 1} of ${total}.${more}`,
+      ", rule ",
+      html("code", {}, story.rule),
+      `.${more}`,
     ),
   ];
 }

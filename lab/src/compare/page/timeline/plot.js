@@ -10,7 +10,7 @@ const LANES_TALL_MAX = 24;
  */
 function drawTimeline({ lanes, view, bands, story, chosen, width, unit }) {
   const small = unit * 0.85;
-  const left = unit * 6.4;
+  const left = unit * LANE_NAMES_REM;
   const right = width - unit * 0.5;
   const x = linear([view.from, view.to], [left, right]);
   const labels = bandLabels(bands, x, 0, small);

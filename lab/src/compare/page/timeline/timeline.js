@@ -23,7 +23,8 @@ class Timeline {
     this.words = html("div", { "aria-live": "polite" });
     this.below = html("div", {});
     this.buildTools();
-    this.element = html("div", {}, this.tools, this.words, this.host, this.below);
+    const more = html("details", { class: "more" }, html("summary", {}, "Choose another, or zoom"), this.tools);
+    this.element = html("div", {}, more, this.words, this.host, this.below);
     listenToPointer(this.host, this);
     redrawn(this.host, () => this.draw());
     const first =
@@ -201,7 +202,7 @@ class Timeline {
         "Choose an operation to see all that is known of it and to get its link. Drag to move; the wheel zooms " +
           "once the timeline has the focus, and with Ctrl at any time.",
       );
-      this.words.replaceChildren(...wordsOfStory(this.story, at, stories.length));
+      this.words.replaceChildren(...wordsOfStory(this.story, levelName(level.name, index)));
       this.below.replaceChildren(
         arrowKey(),
         chosen ? detailsOf(chosen, this.story.roles.get(chosen.at)) : hint,
@@ -225,7 +226,7 @@ class Timeline {
     const width = this.host.clientWidth;
     if (width < 40 || this.host.hidden) return;
     const unit = rem();
-    this.left = unit * 6.4;
+    this.left = unit * LANE_NAMES_REM;
     const focused = this.host.contains(document.activeElement);
     const plot = drawTimeline({
       lanes: this.lanes,
