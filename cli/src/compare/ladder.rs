@@ -4,24 +4,27 @@
 //! The SVG stands alone, or takes the text colour of the page that it is in. Names of levels and regions need no
 //! escape.
 
+use quorate_checker::level::{self, Access};
 use quorate_checker::measure::report::{Grade, Level, Region, Report};
 
 use super::table::{percent, time};
 
-const WIDTH: usize = 1_080;
-const HEAD: usize = 74;
+const WIDTH: usize = 1_240;
+const HEAD: usize = 108;
 const ROW: usize = 38;
 
-/// Where the columns begin: reads, writes, availability, anomalies.
-const READS: usize = 130;
-const WRITES: usize = 285;
-const ANSWERED: usize = 450;
-const ANOMALIES: usize = 580;
+/// Where the columns begin: replicas, reads, writes, availability, anomalies.
+const REPLICAS: usize = 130;
+const READS: usize = 290;
+const WRITES: usize = 445;
+const ANSWERED: usize = 610;
+const ANOMALIES: usize = 740;
 const CELL: usize = 82;
 
 const STYLE: &str = ".ladder{font:13px system-ui,sans-serif;fill:currentColor}\
     .ladder:not(:root){display:block;min-width:900px}.ladder:root{color:#1c2330;background:#fff}\
     @media(prefers-color-scheme:dark){.ladder:root{color:#e6e9ef;background:#0d1117}}\
+    .ladder .title{font-size:16px;font-weight:600}\
     .ladder .strong{font-weight:600}.ladder .small{font-size:12px;opacity:.75}.ladder .mid{text-anchor:middle}\
     .ladder .rule{opacity:.14}.ladder .near{fill:#2f7de1}.ladder .far{fill:#2f7de1;opacity:.35}\
     .ladder .served{fill:#1f9d6b}.ladder .seen{fill:#e8862b;opacity:.28}";
@@ -63,12 +66,17 @@ pub(super) fn draw(report: &Report) -> Option<String> {
         "<svg xmlns=\"http://www.w3.org/2000/svg\" class=\"ladder\" viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" \
          aria-label=\"Latency, availability and anomalies of each level\">\n<style>{STYLE}</style>\n"
     );
-    for (x, title) in
-        [(READS, "What it costs"), (ANSWERED, "How available"), (ANOMALIES + 8, "Which anomalies it showed")]
-    {
-        svg += &text("strong", x, 24, title);
+    svg += &text("title", 10, 24, &title(first, report.run.replicas));
+    for (x, title) in [
+        (REPLICAS, "What it waits for"),
+        (READS, "What it costs"),
+        (ANSWERED, "How available"),
+        (ANOMALIES + 8, "Which anomalies it showed"),
+    ] {
+        svg += &text("strong", x, 58, title);
     }
-    let heading = |class, x, upper, lower| text(class, x, 48, upper) + &text(class, x, 63, lower);
+    let heading = |class, x, upper, lower| text(class, x, 82, upper) + &text(class, x, 97, lower);
+    svg += &heading("small", REPLICAS, "replicas that", "must answer");
     svg += &heading("small", READS, "median read,", "best to worst region");
     svg += &heading("small", WRITES, "median write,", "best to worst region");
     svg += &heading("small", ANSWERED, "answered in the", "worst region");
@@ -76,7 +84,10 @@ pub(super) fn draw(report: &Report) -> Option<String> {
         svg += &heading("small mid", ANOMALIES + CELL * column + CELL / 2, upper, lower);
     }
     for (number, level) in report.levels.iter().enumerate() {
-        svg += &row(level, HEAD + ROW * number, slowest.max(1));
+        let top = HEAD + ROW * number;
+        svg += &row(level, top, slowest.max(1));
+        let [counts, remark] = waits_for(&level.read, &level.write, report.run.replicas);
+        svg += &(text("", REPLICAS, top + 17, &counts) + &text("small", REPLICAS, top + 32, &remark));
     }
     svg += &bar("rule", (10, height - 34), WIDTH - 20, 1);
     Some(svg + &text("small", 10, height - 12, &setting(first)) + "</svg>\n")
@@ -120,14 +131,51 @@ fn row(level: &Level, top: usize, slowest: u64) -> String {
     svg
 }
 
-/// The regions and the faults of the run, in one line.
-fn setting(level: &Level) -> String {
+/// How many replicas a key has, and where. No row can be understood without that, so it is the title.
+fn title(level: &Level, replicas: u8) -> String {
     let copies = Vec::from_iter(level.regions.iter().map(|it| format!("{} in {}", it.copies, it.name))).join(", ");
+    format!("Each key has {replicas} replicas: {copies}")
+}
+
+/// How many replicas answer a level's reads and writes, in two lines. The second line warns of counts that look like a
+/// quorum and are none, such as `r2w2` with seven replicas.
+fn waits_for(read: &str, write: &str, replicas: u8) -> [String; 2] {
+    let count = |name: &str, access| match name {
+        "local_quorum" => "local majority".to_owned(),
+        "each_quorum" => "majority per region".to_owned(),
+        _ => level::copies(name, access, replicas).map_or_else(|| name.to_owned(), |it| format!("{it} of {replicas}")),
+    };
+    let (reads, writes) = (count(read, Access::Read), count(write, Access::Write));
+    if reads != writes {
+        return [format!("read: {reads}"), format!("write: {writes}")];
+    }
+    let remark = level::copies(read, Access::Read, replicas)
+        .filter(|count| level::is_count(read) && *count <= replicas / 2)
+        .map(|count| format!("no quorum: {count} + {count} ≤ {replicas}"));
+    [reads, remark.unwrap_or_default()]
+}
+
+/// The distances and the faults of the run, in one line.
+fn setting(level: &Level) -> String {
     let farthest = level.regions.iter().flat_map(|region| region.round_trips_ns.iter().copied()).max();
-    let farthest = farthest.map(|ns| format!("; round trips of up to {}", time(Some(ns)))).unwrap_or_default();
+    let farthest = farthest.map(|ns| format!("Round trips of up to {}. ", time(Some(ns)))).unwrap_or_default();
     let mut faults = Vec::from_iter(level.faults.iter().take(4).map(|it| format!("{} {}", it.kind, it.target)));
     faults.extend((level.faults.len() > 4).then(|| "more".to_owned()));
     let faults = if faults.is_empty() { "none".to_owned() } else { faults.join(", ") };
     let length = time(Some(level.window.end_ns - level.window.begin_ns));
-    format!("Copies: {copies}{farthest}. Faults in {length}: {faults}. Latency is measured between faults.")
+    format!("{farthest}Faults in {length}: {faults}. Latency is measured between faults.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_that_are_no_quorum_say_so_in_their_row() {
+        assert_eq!(waits_for("r2w2", "r2w2", 7), ["2 of 7", "no quorum: 2 + 2 ≤ 7"]);
+        assert_eq!(waits_for("r2w2", "r2w2", 3), ["2 of 3", ""]);
+        assert_eq!(waits_for("quorum", "quorum", 7), ["4 of 7", ""]);
+        assert_eq!(waits_for("within:2s", "within:2s", 7), ["read: 1 of 7", "write: 4 of 7"]);
+        assert_eq!(waits_for("local_quorum", "local_quorum", 7), ["local majority", ""]);
+    }
 }
