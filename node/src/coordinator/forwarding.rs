@@ -70,8 +70,8 @@ mod tests {
     #[test]
     fn a_write_forwarded_to_a_former_replica_is_worth_another_attempt() {
         let replicas = [1, 2, 3].map(NodeId);
-        let homes = PreferenceList::new(replicas.to_vec()).unwrap();
-        let quorum = WriteQuorum::of(Level::Quorum, homes, RingEpoch(1), Options::default()).unwrap();
+        let homes = PreferenceList::new(replicas.to_vec()).expect("distinct");
+        let quorum = WriteQuorum::of(Level::Quorum, homes, RingEpoch(1), Options::default()).expect("a write level");
         let reason = |down: &[NodeId]| without_coordinator(NodeId(9), &quorum, &down.iter().copied().collect()).reason;
         assert_eq!(reason(&[]), Reason::Refused { refusal: Refusal::Stranger });
         assert_eq!(reason(&replicas), Reason::Unreachable { needed: 2, alive: 0 });
