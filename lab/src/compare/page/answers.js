@@ -83,7 +83,7 @@ function writesAnswer({ lost_writes, lost_updates, siblings, failed_to_replace, 
       ["Compare-and-sets that were told of a newer value: ", show("conflicts/count", count), ". "],
     ],
   ].filter((finding) => finding !== false);
-  if (findings.length === 0) return ["No conflict showed.", "No write was lost, or left beside another."];
+  if (findings.length === 0) return ["No conflict showed.", "The checker found no lost write, and no siblings."];
   return [findings[0][0], findings.map(([, words]) => words)];
 }
 
@@ -180,12 +180,16 @@ function priceSentence({ levels, ratios }) {
   const [strong, weak] = [price?.level, price?.against].map((name) => levels.find((level) => level.name === name));
   if (!price || price.p50 === null || !strong || !weak) return null;
   if (strong.verdict === "invalid" || weak.verdict === "invalid") return null;
-  const [slow, fast] = [strong.latency.all, weak.latency.all];
-  const time = isClearlySlower(slow, fast)
-    ? `A typical operation took ${duration(slow.p50_ns)} at linearizable, and ${duration(fast.p50_ns)} at ${weak.name}.`
-    : `This run does not show whether linearizable is slower than ${weak.name}: the levels ran one after another, ` +
-      "and other load on the machine can explain the difference.";
-  const messages =
-    price.messages !== null && ` At linearizable the nodes sent ${threeDigits(price.messages)} times as many messages.`;
+  const name = (/** @type {LevelReport} */ level) => html("code", {}, level.name);
+  const took = (/** @type {LevelReport} */ level) => [`${duration(level.latency.all.p50_ns)} at `, name(level)];
+  const noise = "The levels ran one after another, and other load on the machine can explain the difference.";
+  const time = isClearlySlower(strong.latency.all, weak.latency.all)
+    ? ["A typical operation took ", took(strong), ", and ", took(weak), "."]
+    : ["This run does not show whether ", name(strong), " is slower than ", name(weak), `. ${noise}`];
+  const messages = price.messages !== null && [
+    " Per operation, ",
+    name(strong),
+    ` sent ${threeDigits(price.messages)} times as many messages.`,
+  ];
   return html("p", { id: "price" }, html("strong", {}, "The price. "), time, messages);
 }

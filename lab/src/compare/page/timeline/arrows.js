@@ -67,8 +67,8 @@ function arrowKey() {
 function missedLabel({ since }, start, isBelow, right, unit) {
   const long = since === null ? "missed" : `missed: acknowledged ${duration(since)} before`;
   const room = Math.max(right - start[0], start[0] - unit * LANE_NAMES_REM);
-  const text = long.length * unit * 0.5 < room ? long : "missed";
-  const fits = start[0] + text.length * unit * 0.5 < right;
+  const text = (long.length * 0.5 + 1) * unit < room ? long : "missed";
+  const fits = start[0] + (text.length * 0.5 + 1) * unit < right;
   const x = start[0] + (fits ? 0.5 : -0.5) * unit;
   const attributes = { "text-anchor": fits ? "start" : "end", class: "missed-words halo" };
   return label(x, start[1] + (isBelow ? 0.95 : -0.4) * unit, text, attributes);
