@@ -1,7 +1,7 @@
 //! `[[bucket]]`: the buckets that a cluster begins with. What the keys mean: [`BucketProperties`].
 //!
-//! There is always a bucket `default`; declaring it changes its properties. Two declared names with the same number are
-//! refused.
+//! There is always a bucket `default`; declaring it changes its properties. A bucket's id is a hash of its name, so two
+//! declared names that hash to the same id are refused.
 
 use quorate_protocol::api::bucket::{BucketName, BucketProperties, InvalidBucket};
 use quorate_protocol::membership::layout::{BucketSpec, Regions};

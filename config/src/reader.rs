@@ -209,7 +209,8 @@ impl<'d> TableReader<'d> {
         let absent = Subtable { origin: self.origin.clone(), table: Table::new() };
         match self.remaining.remove(name).map(|entry| entry.item) {
             None => absent,
-            // An override of one key is not to blame for another that is missing.
+            // If only an environment variable or `--set` has made this table, keep the file as the table's origin. An
+            // error about a missing key then names the file, and not the override of another key.
             Some(Item {
                 origin: Origin::Environment { .. } | Origin::Set { .. }, shape: Shape::Table(table), ..
             }) if matches!(self.origin, Origin::File(_)) => Subtable { table, ..absent },
@@ -306,7 +307,8 @@ impl<T: Setting> Key<'_, '_, T> {
         self.written().unwrap_or(default)
     }
 
-    /// The value written, or nothing, which means `meaning`.
+    /// Returns the written value, or `None`. For an absent key, `config show` prints `meaning`, which says what leaving
+    /// the key unset does.
     pub(crate) fn or_unset(self, meaning: &'static str) -> Option<T> {
         if matches!(self.state, State::Absent) {
             self.reader.effective(self.name, Effective::Unset { meaning }, Origin::Default);

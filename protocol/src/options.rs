@@ -47,11 +47,13 @@ pub struct Awkward {
     /// A strict read asks all replicas at once, and waits for every repair it has sent rather than for as many as its
     /// level needs.
     pub repair_all_first: bool,
-    /// A key remembers one operation that its client has not confirmed, however young the others are.
+    /// Nodes remember as little as they may of past operations. For example, a key remembers only one operation that
+    /// its client has not confirmed, however young the others are.
     pub remember_little: bool,
     /// A chunk of a log has three entries.
     pub short_chunks: bool,
-    /// Every transaction counts as one of many keys: recovery first asks whether a node still runs it.
+    /// Every transaction is treated as one that may take several rounds: its node records that it is running, and
+    /// recovery first asks whether a node still runs it.
     pub long_transactions: bool,
     /// A collection of two entries lies in pages, and every limit on them is tiny. All nodes must agree on this.
     pub tiny_pages: bool,

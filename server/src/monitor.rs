@@ -120,7 +120,7 @@ impl Monitor {
     #[inline]
     pub(crate) fn sample(&self, Answered { op, begun, micros, ending, detail, .. }: &Answered<'_>) {
         let is_first = self.first_left.load(Relaxed) > 0 && self.first_left.fetch_sub(1, Relaxed) > 0;
-        // The clock is random enough, and has been read already.
+        // Draw the sample from the request's timing, which is random enough and has been read already.
         let is_drawn = (begun.0 ^ micros << 32).wrapping_mul(0x9e37_79b9_7f4a_7c15) < u64::MAX / SAMPLE_EVERY;
         let weight = if is_first { 1 } else { SAMPLE_EVERY * u64::from(is_drawn) };
         let conflicts = u64::from(matches!(ending, Ending::Conflict))
@@ -131,7 +131,8 @@ impl Monitor {
         }
     }
 
-    /// Counts commands that have made no request of their own. Each call stands for a whole request, so it may lock.
+    /// Counts, for the hot keys, gateway commands that have shared another command's request. This is called once for a
+    /// key of that request, not for each command, so taking the lock is cheap enough.
     pub(crate) fn count_shared(&self, keyspace: BucketId, key: &[u8], commands: u64) {
         self.keys.lock().hot.note(keyspace, key, commands);
     }

@@ -210,7 +210,7 @@ pub(super) fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
-// Each of these fails with the reply that has another form.
+// Each function below converts a reply to one type. If the reply has another type, the error is the reply itself.
 
 pub(super) fn bytes(reply: Value) -> Result<Bytes, Value> {
     if let Value::Bytes(bytes) = reply { Ok(bytes) } else { Err(reply) }

@@ -214,7 +214,7 @@ struct MemberFields {
     joining: bool,
 }
 
-/// A change was not made.
+/// The reason why a membership change was not made.
 #[derive(Debug, thiserror::Error)]
 enum NotMade {
     #[error("{node} has not joined: start it with `quorate server --join`")]
@@ -338,7 +338,7 @@ pub(super) async fn carry_out(client: &Client, wanted: LayoutChange, how: &How) 
     Ok(())
 }
 
-/// The plan for this node to join the cluster of `member`. `None` if it is a member already.
+/// Describes the plan for this node to join the cluster of `member`. Returns `None` if this node is a member already.
 pub(crate) async fn plan_of_join(config: &Config, member: &str) -> Result<Option<String>, CliError> {
     let own = config.tls.directory.iter().filter_map(|directory| Files::of_node(directory, config.node.id).certificate);
     let client = own.fold(Client::builder(), ClientBuilder::certificate);
@@ -391,7 +391,8 @@ async fn recover(
     Ok(Exit::Ok)
 }
 
-/// Names the surviving members that serve nothing. A lost peer may have refused one for a leave that is undone now.
+/// Prints a note for each surviving member that is quarantined, and so serves nothing. A lost peer may have refused
+/// that member because the member was leaving the cluster, although that removal is undone now.
 async fn note_quarantined(client: &Client, recovered: &Layout) {
     for node in recovered.members().keys().copied().filter(|node| !recovered.is_given_up(*node)) {
         if client.status_of(node).await.is_ok_and(|status| status.refusal == Some(Refusal::Quarantined)) {

@@ -13,7 +13,7 @@ use super::link::{self, LinkError};
 use super::process::{Life, Process};
 use super::{Cluster, Node};
 
-/// Pause between two looks at the cluster; a look costs each node a connection.
+/// The pause between two polls of the cluster. A poll costs each node a connection.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Two nodes and how one should see the other.
@@ -37,14 +37,15 @@ impl Cluster {
         self.wait_for_views(expected).await
     }
 
-    /// Waits until each running node has finished an anti-entropy sync with every peer that it sees as up.
+    /// Waits until each running node has finished an anti-entropy sync with every peer that it sees as up, or until the
+    /// time-out has passed.
     pub(super) async fn wait_until_compared(&mut self) -> Result<(), ClusterError> {
         let until = Instant::now() + self.spec.patience;
         let has_compared = |status: Status| status.peers.iter().all(|peer| !peer.up || peer.compared_ms.is_some());
         while !self.look(&self.running()).await?.into_iter().all(|(_, answer)| answer.is_ok_and(has_compared)) {
             if Instant::now() >= until {
-                // A missing sync costs the nodes a message for each write, and may have a cause that is worth
-                // observing.
+                // The time-out is no error. The cluster works without the sync, at the cost of one more message for
+                // each write, and the cause of the delay may be worth observing.
                 return Ok(());
             }
             sleep(LOOK_EVERY).await;

@@ -1,5 +1,5 @@
-//! Page summaries: the facts that a link records about the rows below it. The order of the fields is part of the disk
-//! format.
+//! Page summaries: the facts that a link to a page records about the rows below that link. The order of the fields is
+//! part of the disk format.
 
 use serde::{Deserialize, Serialize};
 
@@ -31,11 +31,11 @@ pub(crate) struct DotRange {
 /// The kind of data that the dots of a range have written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum DotRole {
-    /// The dot belongs to a text or a count.
+    /// The dot wrote a field's text, or an increment of a field's counter.
     Value,
-    /// The dot belongs to the note of a removed count.
+    /// The dot wrote a removal note, which records how much of an actor's increments of a field was removed.
     Removal,
-    /// Removed counts whose notes the actor may drop.
+    /// The actor has no count left in some field, and so may drop the removal notes about its increments there.
     Spent,
 }
 

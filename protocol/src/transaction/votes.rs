@@ -17,7 +17,7 @@
 //! - A held key absorbs no eventual version, and no value expires. An operation that would have to see either waits.
 //!
 //! In a [bulk transaction](super::bulk) the outcome at the primary key decides, so only that key keeps its yes.
-//! - *Upon a poll of the primary key*: return its yes with all names, also after the commit.
+//! - *Upon a poll of the primary key*: return its yes with the names of all keys, also after the commit.
 //! - *Upon the next piece of commands*: apply it to the *staged* version in the vote. The commit installs that version.
 //!
 //! Sources: Gray and Lamport, *Consensus on Transaction Commit* (2006); Aguilera et al., *Sinfonia* (SOSP'07) §4.
@@ -112,7 +112,7 @@ pub enum Update {
     Write(Body),
     /// Applies a function to the value, and stores the result.
     Modify(Function),
-    /// Does this, unless the key was changed with a greater fencing token. Since version 21.
+    /// Applies the inner update, unless the key was changed with a greater fencing token. Since version 21.
     Fenced {
         /// The fencing token: the version of a lock at which its holder took it.
         fence: Token,
@@ -246,7 +246,7 @@ pub enum Stage {
 }
 
 impl Vote {
-    /// Whether its transaction holds the key.
+    /// Whether the vote's transaction holds the key.
     #[must_use]
     pub fn holds(&self) -> bool {
         self.stage != Stage::Committed
@@ -281,7 +281,7 @@ impl Vote {
         if let Stage::Staged { pieces, .. } = self.stage { pieces } else { 0 }
     }
 
-    /// The vote with one more piece.
+    /// Returns the vote with one more piece of commands applied to its staged version.
     fn with_piece(
         &self,
         state: &PaxosState,
@@ -304,7 +304,7 @@ impl Vote {
     }
 
     fn bytes(&self) -> usize {
-        /// An id, two times, a token and the length of a result.
+        /// The most bytes of a vote's fixed fields: an operation id, two times, a token and the length of a result.
         const VOTE_BYTES: usize = 160;
         let update = if let Stage::Writes(update) = &self.stage { Some(update) } else { None };
         let values = update.into_iter().flat_map(Update::values).chain(&self.result);
@@ -459,7 +459,8 @@ pub(crate) fn step(
     }
     Some(match (change, known(&state.once, state.once.look(id)).filter(|_| votes_once)) {
         (Change::Vote(..) | Change::Poll, Some(decision @ Decision::TooOld { .. })) => {
-            // This round writes the horizon. Begin the register, so that it is ended again later.
+            // This round stores the deduplication horizon in the key. Begin the Paxos register: only a register that
+            // has begun is ended, and so cleaned up, later.
             *state = state.begun(author.ballot);
             decision
         }
@@ -513,7 +514,8 @@ fn vote(
     decision
 }
 
-/// The outcome, at a key that has voted yes and is held no more.
+/// Commits or aborts a transaction at a key that has voted yes. The caller has taken `vote` out of the key's votes, or
+/// has never added it.
 fn end(
     state: &mut PaxosState,
     vote: &Vote,

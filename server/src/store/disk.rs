@@ -31,7 +31,7 @@ use super::{Durability, Shared, Store, StoreError};
 use crate::store::membership::metadata::NodeRecord;
 use crate::trace;
 
-/// Ranges of keys that are read at a time. Further ones wait.
+/// The most range reads that run at the same time. Further range reads wait.
 pub(super) const RANGE_READS_MAX: usize = 16;
 
 /// A store that threads share.
@@ -68,7 +68,7 @@ impl Store {
     ) -> Result<T, StoreError> {
         let permit = Arc::clone(&self.shared.fetches.threads).acquire_owned().await;
         let read = move |store: &Self| {
-            // Held until the read ends, even if the caller has left.
+            // The permit is held until the read ends, even if the caller has left.
             let _permit = permit;
             read(store)
         };
@@ -110,7 +110,7 @@ impl Disk for SharedStore {
         let _span = trace::Span::begin("disk scan");
         let permit = Arc::clone(&self.range_reads).acquire_owned().await;
         let read = move |store: &Store| {
-            // Held until the read ends, even if the caller has left.
+            // The permit is held until the read ends, even if the caller has left.
             let _permit = permit;
             store.range(&request.partitions, &request, now_ms)
         };
@@ -146,7 +146,7 @@ impl Disk for SharedStore {
 
     async fn paged_keys(&self, only_marked: bool, after: Option<StorageKey>, count_max: usize) -> Vec<StorageKey> {
         let list = move |store: &Store| pages::keys(&store.shared.database, only_marked, after.as_ref(), count_max);
-        // The next scrub sweeps the keys that are missed.
+        // A failed read lists no keys. The next scrub then collects the garbage pages of the keys that were missed.
         self.point_read(list).await.unwrap_or_default()
     }
 

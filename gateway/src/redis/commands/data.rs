@@ -1,4 +1,5 @@
-//! The data types. Each command is a function of a cell, or of a workspace if it has several keys.
+//! The commands of the Redis data types. A command on one key is a function of a `Cell`, the gateway's working copy of
+//! that key. A command on several keys is a function of a `Workspace`, which has a cell for each key.
 
 pub(crate) mod algebra;
 pub(crate) mod collections;

@@ -1,7 +1,8 @@
 //! Scripts: `EVAL` and `SCRIPT`.
 //!
-//! **Promise.** A script is a function of a workspace, and so one transaction with its caller's rights. If a script
-//! raises an error, its earlier writes are applied, as in Redis. If a script is stopped, none of its writes is applied.
+//! **Promise.** A script runs on one `Workspace`, the gateway's working copy of the keys that it uses. So a script is
+//! one transaction, with its caller's rights. If a script raises an error, its earlier writes are applied, as in Redis.
+//! If a script is stopped, none of its writes is applied.
 //!
 //! **Rules.**
 //! - *Upon `SCRIPT LOAD`*: answer once the [`store`] has the text.

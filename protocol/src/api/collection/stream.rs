@@ -9,7 +9,8 @@ use bytes::Bytes;
 /// The first field of a stream.
 pub const HEAD: Bytes = Bytes::from_static(b"\0quorate stream");
 
-/// Whether a name is that, or an id: two numbers of 20 digits with a hyphen.
+/// Whether `name` is a field name that streams use: `HEAD`, or an entry id, which is two numbers of 20 digits with a
+/// hyphen between them.
 pub(crate) fn is_field(name: &Bytes) -> bool {
     let fits = |(at, byte): (usize, &u8)| if at == 20 { *byte == b'-' } else { byte.is_ascii_digit() };
     *name == HEAD || (name.len() == 41 && name.iter().enumerate().all(fits))
