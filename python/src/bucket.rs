@@ -70,7 +70,7 @@ impl Bucket {
         self.retry(Retried::<OpId>::None, |bucket| work(bucket).map_err(Failure::without_retry))
     }
 
-    /// The same for work that does no harm if the program calls it again after an unknown outcome.
+    /// Like `call`, for work that does no harm if the program calls it again after an unknown outcome.
     pub(crate) fn repeatable<T: Value, F: Future<Output = Result<T, Failure>> + Send>(
         &self,
         work: impl FnOnce(quorate_client::Bucket) -> F + Send + 'static,

@@ -15,9 +15,9 @@ use crate::transaction::Transaction;
 
 /// Whose collections are meant.
 pub(crate) enum Keys<'a> {
-    /// Those of a bucket, with the idempotency key of the command.
+    /// The collections of a bucket, with the idempotency key of the command.
     Of(&'a Bucket, Option<String>),
-    /// Those of a bucket, within a transaction.
+    /// The collections of a bucket, within a transaction.
     Within(&'a Transaction, String),
 }
 

@@ -119,7 +119,7 @@ pub(crate) fn simulate<F: Future<Output = ()> + 'static>(weather: Weather, test:
     run(weather, None, async |cluster| test(cluster).await);
 }
 
-/// The same with Redis gateways, and with wall clocks in virtual time.
+/// Like `simulate`, with Redis gateways, and with wall clocks in virtual time.
 pub(crate) fn simulate_with_gateways(
     weather: Weather,
     harness: Rc<dyn Fn() -> Harness>,

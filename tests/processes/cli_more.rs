@@ -228,7 +228,7 @@ async fn a_change_whose_answer_cannot_be_printed_says_that_it_was_applied() {
     assert_eq!(cluster.cli(&["get", "k"]).await.exits(0).text(), "3");
 }
 
-/// It read at the bucket's own level, and so missed acknowledged writes when it was to rescue them.
+/// A dump once read at the bucket's own level, and so missed acknowledged writes when it was to rescue them.
 #[tokio::test]
 async fn a_dump_reads_at_quorum_also_where_the_bucket_is_read_at_one() {
     let weak = BucketSpec { level: Some(Level::One), ..BucketSpec::new("weak") };

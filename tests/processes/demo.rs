@@ -59,7 +59,7 @@ impl TempRoot {
         self.demo_of(&[], script).await
     }
 
-    /// The same, with options.
+    /// Runs a demo with these options that reads this script.
     async fn demo_of(&self, options: &[&str], script: &str) -> Ran {
         let mut command = quorate(&[&["demo", "--timeout", "20s"], options].concat());
         command.env("TMPDIR", self.path());

@@ -306,7 +306,7 @@ async fn hundreds_of_clients_change_a_key_once_each_and_a_change_of_it_stays_sma
     assert_eq!(read.text(), (CLIENTS + 20).to_string());
 }
 
-/// They gave up after eight tries: 11 of 20 that began at the same time failed.
+/// Updates once gave up after eight tries: 11 of 20 that began at the same time failed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_updates_of_one_key_wait_for_each_other_also_those_of_other_clients() {
     let cluster = TestCluster::start(spec(3)).await;

@@ -43,7 +43,8 @@ async fn redis_rs_works_alone_and_as_a_cluster_client_in_both_protocols() -> Red
     Ok(())
 }
 
-/// It stayed with that node, and a third of its writes failed for as long as the partition lasted.
+/// The client once stayed with the node that was cut off, and a third of its writes failed for as long as the partition
+/// lasted.
 #[tokio::test]
 async fn redis_rs_leaves_a_node_that_is_cut_off() -> RedisResult<()> {
     let mut cluster = TestCluster::start(ClusterSpec { doors: true, ..faulty(3) }).await;

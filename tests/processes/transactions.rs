@@ -193,7 +193,7 @@ async fn a_consumer_that_is_killed_fifty_times_counts_every_word_once() {
     }
 }
 
-/// Its chunk was written again and again, and the tail never heard of it.
+/// The log's chunk was once written again and again, and the tail never heard of that chunk.
 #[tokio::test]
 async fn a_full_log_with_siblings_is_left_alone() {
     let cluster = TestCluster::start(spec(3)).await;

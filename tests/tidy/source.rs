@@ -37,7 +37,7 @@ pub(crate) struct Line<'a> {
     pub(crate) number: usize,
     /// Without comments, and without what stands inside quotes.
     pub(crate) code: &'a str,
-    /// Its comments alone.
+    /// The line's comments alone.
     pub(crate) comment: &'a str,
     /// Only tests run it.
     pub(crate) test: bool,
@@ -70,7 +70,7 @@ impl Source {
         self.tests.fill(true);
     }
 
-    /// Its lines, in order.
+    /// Returns the source's lines, in order.
     pub(crate) fn lines(&self) -> impl Iterator<Item = Line<'_>> {
         let pairs = self.code.lines().zip(self.comments.lines()).zip(&self.tests);
         pairs.enumerate().map(|(at, ((code, comment), test))| Line { number: at + 1, code, comment, test: *test })

@@ -12,7 +12,7 @@ use super::source::Source;
 pub(crate) struct Violation {
     /// The file, or the crate.
     pub(crate) place: String,
-    /// Its line, counted from 1; 0 stands for the whole.
+    /// The line of the violation, counted from 1; 0 stands for the whole file or crate.
     pub(crate) line: usize,
     /// What is wrong, and what to do.
     pub(crate) says: String,

@@ -235,7 +235,7 @@ fn a_failed_cas_is_a_read() {
     assert_eq!(found(&mut script).1, [0, 1, 2]);
 }
 
-/// It found something else than it expected, whatever that was; unless it was refused.
+/// A failed compare-and-set found some value other than the expected one, unless the request was refused.
 #[test]
 fn a_failed_cas_that_does_not_say_what_it_found() {
     let mut script = Script::default();

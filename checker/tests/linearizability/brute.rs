@@ -81,7 +81,7 @@ fn after(operation: &Operation, state: Held) -> Option<Held> {
     }
 }
 
-/// The same for any specification.
+/// Whether the tasks have a linearizable order under `specification`. Searches by brute force.
 pub(crate) fn has_order<S: Specification>(specification: &S, tasks: &[Task<S::Operation>]) -> bool {
     place(specification, tasks, &mut vec![true; tasks.len()], &specification.initial())
 }

@@ -20,11 +20,11 @@ const HISTORIES: u64 = 60_000;
 struct Event<'a> {
     operation: &'a Operation,
     eventual: bool,
-    /// It is one of several tries.
+    /// Whether the event is one of several tries of its operation.
     repeated: bool,
-    /// It is not the first of them, and has no context.
+    /// Whether the event is a try after the first, and has no context.
     blindly_again: bool,
-    /// It has no context, and each try finds out anew what it replaces.
+    /// Whether the write has no context, and each try finds out anew what it replaces.
     looks_first: bool,
     /// When it had taken effect at the latest; `None`: some time, or never.
     end: Option<Nanos>,
@@ -347,8 +347,8 @@ fn a_put_that_was_retried_under_another_dot_enters_the_order_once_for_each() {
     }
 }
 
-/// Of a put without a context only the first try replaces what its coordinator had; one with a context replaces the
-/// same each time.
+/// Only the first try of a put without a context replaces what its coordinator had. A put with a context replaces the
+/// same versions at each try.
 #[test]
 fn a_weak_blind_put_that_is_tried_again_replaces_nothing() {
     let with = |context: &dyn Fn(&mut Script)| {

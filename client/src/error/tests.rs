@@ -60,7 +60,7 @@ fn several_holders_and_a_delete_are_worded_as_such() {
     assert_eq!(failed(Verb::Delete, failure).to_string(), text);
 }
 
-/// Of a delete that had left no trace it was said that n1 had it.
+/// The error text once said that n1 had a delete, although the delete had left no trace.
 #[test]
 fn replicas_that_answered_otherwise_do_not_hold_the_write() {
     let text = "delete \"cart:7\" at quorum: this delete has left no trace, and the key has a value that may be newer \

@@ -51,17 +51,17 @@ pub(crate) const LIN_ONLY: &str = "lin-only";
 /// What becomes of the next request that arrives anywhere.
 #[derive(Debug)]
 pub(crate) enum Script {
-    /// It is done as it should be.
+    /// The request is carried out normally.
     Do,
-    /// It fails.
+    /// The request fails.
     Fail(Failure),
     /// A change is answered so, whatever is stored.
     Answer(Changed),
-    /// Its connection breaks, before anything is done.
+    /// The request's connection breaks, before anything is done.
     Break,
-    /// It is never answered.
+    /// The request is never answered.
     Ignore,
-    /// It is decided later.
+    /// The request waits until the test sends what becomes of it.
     Wait(oneshot::Receiver<Script>),
 }
 

@@ -271,7 +271,7 @@ async fn what_does_not_go_together_is_refused_before_anything_is_sent() {
     lin_only.cas("k").expect(Expect::value("v")).set("w").await.expect("and these");
 }
 
-/// They used to give up after eight tries: 11 of 20 that began at the same time failed.
+/// Updates used to give up after eight tries: 11 of 20 that began at the same time failed.
 #[tokio::test]
 async fn many_updates_of_one_key_at_linearizable_come_to_their_turn_and_lose_nothing() {
     let mut cluster = Cluster::start(3).await;

@@ -136,8 +136,8 @@ async fn a_write_with_little_time_to_begin_compares_clocks_first() {
     assert!(begin_by > earliest - late / 2, "{begin_by} {earliest}");
 }
 
-/// Its name is told when nothing can begin any more that was sent before, so the next try need not wait, however little
-/// time it has.
+/// The client returns a failed write's operation id only when no earlier attempt can begin any more. So the next try
+/// need not wait, however little time it has.
 #[tokio::test]
 async fn a_write_that_failed_is_retried_under_its_name_without_a_wait() {
     let mut cluster = Cluster::start(1).await;

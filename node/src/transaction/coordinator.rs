@@ -112,7 +112,7 @@ pub(crate) async fn commit(
 /// Returns the outcome of a transaction, and resolves the transaction if it is undecided. See [`commit::outcome`].
 ///
 /// # Errors
-/// As there, and as for [`check`].
+/// Too few keys have answered, or [`check`] refuses the transaction.
 pub async fn outcome(
     node: &Node<impl Env>,
     (id, keys): (OpId, &[KeyName]),

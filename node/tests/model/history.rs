@@ -57,11 +57,12 @@ pub(crate) type Values = u64;
 pub(crate) enum Answer {
     /// Nothing so far, or that nothing is known: it may have an effect at any time.
     None,
-    /// It has no effect and never will.
+    /// The operation has no effect and never will.
     Never,
-    /// It changed the key; an increment tells the number it made.
+    /// The operation changed the key. An increment returns the number that it made.
     Applied(Option<u8>),
-    /// Its expectation did not hold; the values there, unless this was recorded by an earlier sending.
+    /// The operation's expectation did not hold. Carries the key's values, unless an earlier attempt recorded the
+    /// failure.
     Failed(Option<Values>),
     /// The values read.
     Read(Values),

@@ -1,7 +1,7 @@
 //! The key that holds the layout: the model's driver of `quorate_protocol::membership::register`.
 //!
-//! Its homes agree on the layout that follows theirs, and so on who is home to it after them. Nodes act by what they
-//! find there, or hear from those who have.
+//! The key's replicas agree on the layout that follows theirs, and so on the key's next replicas. Nodes act by what
+//! they find in the key, or hear from nodes that have read it.
 
 use quorate_protocol::membership::layout::{Layout, Site};
 use quorate_protocol::membership::register::{Step, step};
@@ -19,9 +19,9 @@ use crate::world::{Machine, node};
 pub(crate) enum Wish {
     /// Nothing.
     Nothing,
-    /// It looks, and wants this layout next, if any.
+    /// The node reads the register, and wants this layout next, if any.
     Next(Option<Shared<Layout>>),
-    /// It writes.
+    /// The node writes this change to the register.
     Write(Shared<Change>),
 }
 

@@ -15,19 +15,19 @@ use crate::ledger::Rule;
 /// What a node may do at any moment, once in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Crash {
-    /// It stops and starts again: its record is as it was on disk, what it had promised in memory is its floor, its
-    /// proposer is gone, and its ballots carry a new boot.
+    /// The node stops and starts again: its record is as it was on disk, what it had promised in memory is its floor,
+    /// its proposer is gone, and its ballots carry a new boot.
     Restart,
     /// So, and it says that it has seen the key deleted before all others have accepted its new process: an eventual
     /// write that it had sent may still be taken after that.
     RestartUnknown,
-    /// It restarts, but it has no floor.
+    /// The node restarts, but has no floor.
     RestartWithoutFloor,
     /// So, and it proposes under its old boot.
     RestartUnderOldBoot,
-    /// Its replica forgets the promises since it last accepted.
+    /// The node's replica forgets the promises since it last accepted.
     PromiseLost,
-    /// Its replica forgets everything, and takes part as before.
+    /// The node's replica forgets everything, and takes part as before.
     RecordLost,
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct Scenario {
     pub(crate) clients: &'static [&'static [Do]],
     /// The key's home replicas.
     pub(crate) homes: &'static [usize],
-    /// Those that it is to have; none if it stays where it is.
+    /// The replicas that the key moves to. Empty if the key stays where it is.
     pub(crate) moves_to: &'static [usize],
     /// The last client begins when all others are done, or can do nothing more.
     pub(crate) last_waits: bool,
@@ -72,13 +72,13 @@ pub(crate) struct Scenario {
 pub(crate) enum Cue {
     /// The operation begins.
     Begin(usize),
-    /// Its client sends the operation again.
+    /// The operation's client sends the operation again.
     SendAgain(usize),
     /// The `Prepare` of this node's proposer arrives at that node, and is answered.
     Prepare(usize, usize),
     /// The `Accept` of this node's proposer arrives at that node, and is answered.
     Accept(usize, usize),
-    /// That this node's proposer has had a state chosen arrives at that node.
+    /// The news that the first node's proposer has had a state chosen arrives at the second node.
     Learn(usize, usize),
     /// The operation begins. All nodes take part in its round, and learn what was chosen.
     Done(usize),

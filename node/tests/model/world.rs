@@ -50,7 +50,7 @@ use crate::shared::Shared;
 
 pub(crate) const EPOCH: RingEpoch = RingEpoch(1);
 pub(crate) const DEADLINE: Tick = Tick(1_000_000);
-/// Of those who have less time than another.
+/// The deadline of operations that have less time than the last client's operation.
 pub(crate) const EARLY_DEADLINE: Tick = Tick(500_000);
 /// Most nodes of a configuration.
 pub(crate) const NODES: usize = 5;
@@ -112,7 +112,7 @@ pub(crate) struct Running {
     pub(crate) failed: u8,
     /// What all later operations must have seen: a write, or what an eventual read has shown.
     pub(crate) dots: Vec<Dot>,
-    /// Of a node that agrees on the next layout.
+    /// What the node is about to do with the layout register, if this operation agrees on the next layout.
     pub(crate) wish: Wish,
 }
 

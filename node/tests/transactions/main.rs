@@ -28,7 +28,7 @@ fn half_voted(jobs: &'static [Job]) -> Scenario {
     scenario(&[TWO], &[Before::Vote(0, 0)], jobs)
 }
 
-/// The same, but the request to vote may still come to the other key.
+/// One of two keys has voted and the client is dead, but the request to vote may still come to the other key.
 fn m26() -> Scenario {
     half_voted(&[Job::LateVote(0, 1), Get(0), Increment(1), Settle(0), Settle(0)])
 }

@@ -30,29 +30,30 @@ use crate::world::Scenario;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Job {
     Commit(usize),
-    /// The same, but the keys that it only reads do not vote: it reads them again after the votes, or else before.
+    /// Commits a transaction whose read-only keys do not vote. The job reads those keys again, after the votes or else
+    /// before them.
     Reread {
         which: usize,
         after_votes: bool,
     },
-    /// The same as `Commit`, sent again.
+    /// Sends a transaction's `Commit` again.
     Retry(usize),
     /// The request of a dead coordinator to one key.
     LateVote(usize, usize),
     Settle(usize),
-    /// The same for a bulk transaction, as a secondary key knows it.
+    /// Resolves a bulk transaction, as a secondary key knows it.
     SettleAt(usize, u8),
-    /// Its user asks for the outcome.
+    /// The transaction's user asks for the outcome.
     Ask(usize),
     Get(u8),
     Increment(u8),
-    /// Of the first two keys.
+    /// Reads the first two keys in one transaction.
     Snapshot,
     Tidy,
     /// The entries from one position up to another.
     Push(u8, u8),
     Trim(u64),
-    /// Of the log, from a position on. The first replica that it asks for a chunk lacks it.
+    /// Reads the log from a position on. The first replica that the job asks for a chunk lacks that chunk.
     Read(u64),
 }
 
@@ -76,7 +77,7 @@ pub(crate) type Step = (KeyName, Option<OpId>, Change);
 pub(crate) struct Progress {
     /// All its steps, in the order in which it has made them.
     pub(crate) steps: Vec<Step>,
-    /// Those for which it waits.
+    /// The steps for which the job waits.
     pub(crate) awaited: BTreeSet<usize>,
     pub(crate) told: Option<Told>,
     pub(crate) finished: Vec<OpId>,

@@ -46,7 +46,7 @@ struct Task {
     after: Option<u8>,
     /// Dropped once it has no step left.
     answers: BTreeMap<usize, KeyResponse>,
-    /// Its steps that are under way, and whether it waits for each.
+    /// The task's steps that are under way, and whether the task waits for each.
     open: BTreeMap<usize, (Step, bool)>,
     /// How many it has made.
     made: usize,
@@ -59,7 +59,8 @@ pub(crate) struct World {
     tasks: Vec<Arc<Task>>,
     finished: BTreeSet<OpId>,
     forgotten: u8,
-    /// Of which transactions some key has heard that they are committed, or aborted; and how often keys were changed.
+    /// The transactions whose outcome some key has heard, each with whether it is committed. `changes` counts how often
+    /// each transaction has changed each key.
     ended: BTreeSet<(OpId, bool)>,
     changes: BTreeMap<(OpId, KeyName), u8>,
 }

@@ -22,7 +22,7 @@ async fn nodes_that_were_founded_with_other_buckets_refuse_each_other() {
     }
 }
 
-/// Its client then asks another node, which may have heard of the bucket.
+/// After the refusal the client asks another node, which may have heard of the bucket.
 #[tokio::test]
 async fn a_bucket_that_a_node_has_not_heard_of_is_refused_and_may_be_asked_for_again() {
     let n1 = TestCluster::of(1, &[]).await.start(N1);

@@ -62,7 +62,8 @@ async fn a_blind_write_that_comes_too_late_is_refused_and_leaves_the_record_as_i
     assert_eq!(record(&n1, "absent"), None);
 }
 
-/// They replace nothing that they have not seen, but could bring back what was deleted since.
+/// Retries and writes with a context replace nothing that they have not seen, but could bring back what was deleted
+/// since.
 #[tokio::test]
 async fn retries_and_writes_with_a_context_can_come_too_late_as_well() {
     let mut cluster = TestCluster::of(1, &[]).await;

@@ -84,7 +84,8 @@ async fn a_new_cluster_serves_when_its_nodes_have_met() {
     }
 }
 
-/// Of two others both must vouch: one alone could vouch for a first directory and the other for a second.
+/// Both of a node's two peers must accept its data directory. If one were enough, one peer could accept a first
+/// directory and the other a second.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_peer_of_two_is_no_majority() {
     let mut cluster = TestCluster::of(3, &["peer.connect_timeout=100ms"]).await;

@@ -112,7 +112,7 @@ async fn assert_kept(cluster: &TestCluster, receipts: &[Receipt]) {
     }
 }
 
-/// It once waited for ever: a peer says whether it remembers a node only when that connects.
+/// The node once waited for ever: a peer says whether it remembers a node only when that node connects.
 #[tokio::test]
 async fn a_node_that_started_while_its_peer_was_full_serves_when_there_is_space() {
     let Some(disk) = SmallDisk::mount() else { return };

@@ -48,7 +48,7 @@ pub(crate) fn unnoticed() -> String {
     "peer.heartbeat_timeout=5m".to_owned()
 }
 
-/// The same, of which faults can be asked.
+/// Returns the cluster of `spec`, with fault injection enabled.
 pub(crate) fn faulty(nodes: u16) -> ClusterSpec {
     ClusterSpec { enable_faults: true, ..spec(nodes) }
 }

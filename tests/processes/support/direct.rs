@@ -62,7 +62,7 @@ impl Direct {
         Self { calls, client, writes: AtomicU64::new(0), deadline: DEADLINE, connected: Instant::now(), clock }
     }
 
-    /// The same connection, with another deadline.
+    /// Returns this connection with another deadline.
     pub(crate) fn within(self, deadline: Duration) -> Self {
         Self { deadline, ..self }
     }

@@ -201,7 +201,7 @@ fn a_retry_that_finds_nothing_writes_beside_what_it_has_not_seen() {
     assert_eq!(values(&replicas.records[&NodeId(2)].eventual), ["mine", "theirs"]);
 }
 
-/// It was once answered as done, with the value still there.
+/// Such a retried delete was once answered as done, with the value still there.
 #[test]
 fn a_retried_delete_that_would_delete_nothing_is_not_answered_as_done() {
     let mut replicas = Replicas::new(3);

@@ -60,7 +60,7 @@ impl Link {
     }
 }
 
-/// Its answer to the heartbeat is still to come, behind the large values.
+/// The slow peer's answer to the heartbeat is still to come, behind the large values.
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_reads_large_messages_slowly_is_up_and_one_that_stops_is_down_in_time() {
     let mut cluster = TestCluster::of(2, &[]).await;

@@ -414,7 +414,7 @@ fn a_damaged_table_file_of_hints_is_removed_by_the_next_start() {
     }
 }
 
-/// It once kept all further hints from being delivered until a restart.
+/// A damaged file of hints once kept all further hints from being delivered until a restart.
 #[test]
 fn a_damaged_table_file_of_hints_goes_while_the_store_runs_and_later_hints_stay() {
     const TARGET: NodeId = NodeId(5);
@@ -451,7 +451,8 @@ fn damage_to_a_block_that_memory_holds_is_found_once_it_forgets_that() {
     assert!(!are_readable());
 }
 
-/// Its data are read at a start only, so the running store must find out by itself, and write them anew.
+/// The node's metadata is read only at a start, so the running store must find the damage by itself, and write the
+/// metadata anew.
 #[test]
 fn a_damaged_file_of_what_the_node_knows_of_itself_is_replaced_before_the_next_start() {
     let place = TestStore::new();

@@ -83,7 +83,8 @@ fn another_cluster_or_node_is_refused_and_named() {
     still_opens(&place);
 }
 
-/// It may be a copy of which the original lives on. It is only moved once its peers have said so.
+/// The directory may be a copy whose original lives on. It counts as merely moved only once the node's peers have said
+/// so.
 #[test]
 fn a_directory_that_was_copied_says_so_until_it_is_settled() {
     let place = stopped();

@@ -109,7 +109,8 @@ fn a_new_directory_is_not_vouched_for_and_stays_so_until_it_is_marked() {
     assert_eq!(place.reopen().1.standing, Directory::Known, "and a clean stop");
 }
 
-/// Of each start the directory knows with how much it began, and that is never less than what was told before it.
+/// The directory records the position at which each start began. That position is never less than one that the node
+/// reported before the start.
 #[test]
 fn a_start_finds_all_that_was_synced_before_it() {
     let place = TestStore::new();

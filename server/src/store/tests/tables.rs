@@ -136,7 +136,7 @@ fn damage_without_a_name_is_found_by_a_read_or_a_compaction_and_heals() {
     }
 }
 
-/// They once stayed off until a restart, and the count of errors began anew.
+/// Compactions once stayed off until a restart, and the count of errors began anew.
 #[test]
 fn compactions_begin_again_after_an_error_that_is_no_damage_and_it_stays_counted() {
     let (place, _) = with_files(2);
