@@ -255,7 +255,7 @@ fn a_range_begins_behind_its_cursor_and_ends_with_its_prefix() {
     assert_eq!(bounds(b"\xff", Some(b"")), (b"\xff".to_vec(), None));
 }
 
-/// Its entries may live on, by a later date that this replica has missed.
+/// The collection's entries may live on, by a later date that this replica has missed.
 #[test]
 fn a_collection_that_has_expired_at_one_replica_is_not_decided() {
     let set = Collection { kind: Kind::Set, words: vec!["a".into()] }.body().expiring(Some(100));
