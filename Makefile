@@ -107,7 +107,7 @@ test-long: binary model ## run what takes hours: all models, SEEDS of each workl
 	scripts/check-api </dev/null
 	scripts/check-install </dev/null
 
-upgrade: test-binary clients ## take real nodes from the last release, or from the commit PREVIOUS, to this binary and back
+upgrade: test-binary clients ## take real nodes from the last release, or the commit PREVIOUS, to this binary and back
 	@scripts/prepare --e2e </dev/null
 	@previous=$$(scripts/build-release $(PREVIOUS) </dev/null); \
 		QUORATE_PREVIOUS=$$previous $(PYTEST) tests/e2e/operations/test_upgrade.py $(ARGS) </dev/null
@@ -132,7 +132,7 @@ bench: prepare ## measure the binary of `install`; ARGS go to the command; RIVAL
 	@fastest=$$(scripts/build-fastest $(LOCKED) $(QUIET)); \
 		"$$fastest" bench --suite $(ARGS) $${RIVAL:+--rival "$$RIVAL"} </dev/null
 
-report: test-binary ## compare three levels under faults, and check the report in a browser; kept in the target directory
+report: test-binary ## compare three levels under faults, and check the report in a browser; see target/report
 	@scripts/prepare --browser </dev/null
 	@"$(BINARY)" compare --levels one,r2w2,linearizable --faults slow,partition --seconds 10 --seed 7 \
 		--out "$(CARGO_TARGET_DIR)/report" </dev/null

@@ -43,8 +43,8 @@ fn half_done() -> Failure {
 #[test]
 fn a_write_that_one_replica_has_says_so() {
     let error = failed(Verb::Put, half_done());
-    let text = "put \"cart:7\" at quorum: 1 of 2 needed replicas answered; n2 timed out after 500ms, n1 cannot reach n3. \
-                outcome unknown: n1 has the value and it may spread";
+    let text = "put \"cart:7\" at quorum: 1 of 2 needed replicas answered; n2 timed out after 500ms, \
+                n1 cannot reach n3. outcome unknown: n1 has the value and it may spread";
     assert_eq!(error.to_string(), text);
     assert_eq!((error.outcome(), error.is_retryable(), error.replicas().len()), (Outcome::Unknown, true, 3));
     assert_eq!(error.reason(), Some(&Reason::Unavailable { needed: 2, answered: 1 }));
