@@ -1,8 +1,8 @@
 # Builds, runs and checks Quorate. `make help` lists the targets; CONTRIBUTING.md says more.
 #
-# The demo, the tests and the lints share the profile of plain `cargo run` and `cargo test`, which compiles quickly.
-# PROFILE=release runs the demo or the tests on the optimised binary of `make`. CARGO_TARGET_DIR says where all of it is
-# built, ./target by default.
+# The demo, the tests in Rust and the lints share the profile of plain `cargo run` and `cargo test`, which compiles
+# quickly; PROFILE=release optimises the demo and those tests. The end-to-end tests put nodes under load, and always
+# take the optimised binary of `make`. CARGO_TARGET_DIR says where all of it is built, ./target by default.
 #
 # Only the last command of `demo` reads stdin. All others get /dev/null, so that a script piped into `make demo` reaches
 # it whole.
@@ -23,8 +23,7 @@ PREFIX := $(HOME)/.local
 INSTALLED := $(DESTDIR)$(PREFIX)
 OPTIMISED := $(CARGO_TARGET_DIR)/release/quorate
 PROFILE := dev
-PROFILE_FOLDER := $(PROFILE:dev=debug)
-BINARY := $(CARGO_TARGET_DIR)/$(PROFILE_FOLDER)/quorate
+BINARY := $(CARGO_TARGET_DIR)/$(PROFILE:dev=debug)/quorate
 # `make -s` silences cargo too, but for errors.
 QUIET := $(if $(findstring s,$(firstword -$(MAKEFLAGS))),--quiet)
 # What is tested elsewhere must be what is committed.
@@ -38,19 +37,19 @@ SEEDS := 20000
 # End-to-end tests mostly wait, so even two cores serve several of them.
 WORKERS := 3
 DONE :=
-PYTEST := QUORATE="$(BINARY)" NODE_PATH="$(CARGO_TARGET_DIR)/e2e/node_modules" \
+PYTEST := QUORATE="$(OPTIMISED)" NODE_PATH="$(CARGO_TARGET_DIR)/e2e/node_modules" \
 	"$(CARGO_TARGET_DIR)/e2e/venv/bin/python" -B -m pytest
 
 build: binary ## build the optimised binary and print its path (the default)
 	@echo "$(OPTIMISED)"
 
 # It shares all that is compiled, but has a target directory of its own, so it never replaces the sound binary.
-# Only the command line is compiled again.
+# Only the command line is compiled again, without optimisation: no operation of a node passes through it.
 planted: prepare ## build a binary whose nodes can be told to break a rule (--bug NAME), and print its path
-	CARGO_BUILD_BUILD_DIR="$(CARGO_TARGET_DIR)" cargo build $(IN_PROFILE) $(QUIET) --features planted-bugs \
-		--target-dir "$(CARGO_TARGET_DIR)/planted" </dev/null
-	@install -D "$(CARGO_TARGET_DIR)/planted/$(PROFILE_FOLDER)/quorate" "$(BINARY)-planted"
-	@echo "$(BINARY)-planted"
+	CARGO_BUILD_BUILD_DIR="$(CARGO_TARGET_DIR)" cargo build --release $(LOCKED) $(QUIET) --features planted-bugs \
+		--config profile.release.package.quorate-cli.opt-level=0 --target-dir "$(CARGO_TARGET_DIR)/planted" </dev/null
+	@install -D "$(CARGO_TARGET_DIR)/planted/release/quorate" "$(OPTIMISED)-planted"
+	@echo "$(OPTIMISED)-planted"
 
 install: prepare ## build a fully optimised binary, and install it with manual and completions, in ~/.local or PREFIX
 	fastest=$$(scripts/build-fastest $(LOCKED) $(QUIET)); install -D "$$fastest" "$(INSTALLED)/bin/quorate"
@@ -87,7 +86,7 @@ test-slow: prepare ## run the slowest tests in Rust: the searches for all plante
 test-all: ## run both, and the end-to-end tests
 	@$(MAKE) --no-print-directory --keep-going $(DONE:%=--assume-old=%) test test-slow test-e2e
 
-test-e2e: test-binary clients ## test with browsers, other languages, Redis libraries and packages; ARGS go to pytest
+test-e2e: binary clients ## test with browsers, other languages, Redis libraries and packages; ARGS go to pytest
 	@scripts/prepare --e2e </dev/null
 	@scripts/prepare --scripts </dev/null
 	$(PYTEST) tests/e2e --ignore tests/e2e/operations/test_upgrade.py --numprocesses $(WORKERS) $(ARGS) </dev/null
@@ -102,12 +101,12 @@ test-long: binary model ## run what takes hours: all models, SEEDS of each workl
 	REDIS_SEEDS=1000..3000 $(LONG_TEST) --test drivers redis:: </dev/null
 	scripts/simulate-workloads "$(OPTIMISED)" $(SEEDS) "$(CARGO_TARGET_DIR)/failure" </dev/null
 	"$(OPTIMISED)" sim --catalogue "$(CARGO_TARGET_DIR)/bug-catalogue.md" --trials 2 --seeds 2000 </dev/null
-	KILLS=200 POWER_FAILURES=20 $(MAKE) --no-print-directory test-e2e PROFILE=release ARGS='-k test_crashes'
-	OPERATIONS=100000 $(MAKE) --no-print-directory test-e2e PROFILE=release ARGS='-k test_dictionary'
+	KILLS=200 POWER_FAILURES=20 $(MAKE) --no-print-directory test-e2e ARGS='-k test_crashes'
+	OPERATIONS=100000 $(MAKE) --no-print-directory test-e2e ARGS='-k test_dictionary'
 	scripts/check-api </dev/null
 	scripts/check-install </dev/null
 
-upgrade: test-binary clients ## take real nodes from the last release, or the commit PREVIOUS, to this binary and back
+upgrade: binary clients ## take real nodes from the last release, or the commit PREVIOUS, to this binary and back
 	@scripts/prepare --e2e </dev/null
 	@previous=$$(scripts/build-release $(PREVIOUS) </dev/null); \
 		QUORATE_PREVIOUS=$$previous $(PYTEST) tests/e2e/operations/test_upgrade.py $(ARGS) </dev/null
@@ -139,7 +138,7 @@ report: test-binary ## compare three levels under faults, and check the report i
 	@scripts/check-report "$(CARGO_TARGET_DIR)/report/report.html" "$(CARGO_TARGET_DIR)/report/pictures" </dev/null
 
 caught: planted ## probe and compare nodes with planted bugs: both must find them
-	@scripts/catch-planted-bug "$(BINARY)-planted" "$(CARGO_TARGET_DIR)/caught" </dev/null
+	@scripts/catch-planted-bug "$(OPTIMISED)-planted" "$(CARGO_TARGET_DIR)/caught" </dev/null
 
 doc: prepare ## build the API documentation, links checked
 	RUSTDOCFLAGS='-D warnings -A rustdoc::private-intra-doc-links' \
@@ -162,8 +161,8 @@ test-binary: prepare
 	cargo build $(IN_PROFILE) $(QUIET) </dev/null
 
 clients: prepare
-	@WHEEL_PROFILE=$(PROFILE) $(MAKE) --no-print-directory wheel
-	cargo build $(IN_PROFILE) $(QUIET) --example driver --example cart </dev/null
+	@WHEEL_PROFILE=dev $(MAKE) --no-print-directory wheel
+	cargo build $(LOCKED) $(QUIET) --example driver --example cart </dev/null
 	scripts/cargo-shop test --no-run $(QUIET)
 
 build-tests: prepare

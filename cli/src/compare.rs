@@ -152,8 +152,8 @@ pub(crate) struct Compare {
     #[arg(long, conflicts_with_all = ["mix", "blind_updates"])]
     carts: bool,
 
-    /// Operations that are due a second, of all clients together.
-    #[arg(long, default_value_t = 400.0, value_parser = rate::<100_000>)]
+    /// Operations that are due a second, of all clients together. The default is lower if the binary is not optimised.
+    #[arg(long, default_value_t = default_rate(), value_parser = rate::<100_000>)]
     #[arg(default_value_if("regions", IsPresent, "50"))]
     rate: f64,
 
@@ -256,6 +256,11 @@ struct LevelFields<'a> {
     level: &'a str,
     verdict: Grade,
     history: String,
+}
+
+/// Nodes without optimisation cannot keep up with 400 operations a second on a busy machine.
+fn default_rate() -> f64 {
+    if crate::binary::slowness().is_some() { 100.0 } else { 400.0 }
 }
 
 /// Runs the command.

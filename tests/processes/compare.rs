@@ -64,7 +64,7 @@ async fn the_report_says_of_each_level_what_its_history_shows() {
         for fault in level["faults"].as_array().expect("faults") {
             assert!(fault["took_effect"] == true && !text(fault, "/effect").is_empty(), "{fault}");
         }
-        assert!(number(level, "/operations/all/total") > 1_000 && number(level, "/cost/messages") > 0, "{level}");
+        assert!(number(level, "/operations/all/total") > 500 && number(level, "/cost/messages") > 0, "{level}");
         assert!(number(level, "/cost/fsyncs") > 0);
     }
     let [one, session, linearizable] = levels(&report) else { panic!("three levels") };

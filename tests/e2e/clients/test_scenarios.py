@@ -72,7 +72,7 @@ class OutcomeUnknown(Exception):
 def program(client, name):
     """The command that runs a client's `driver`, or an example."""
     if client == "rust":
-        return [Path(os.environ["QUORATE"]).parent / "examples" / name]
+        return [Path(os.environ["QUORATE"]).parents[1] / "debug/examples" / name]
     if client in ("typescript", *RUNTIMES):
         return [*runtime("node" if client == "typescript" else client), installed_package() / f"{name}.js"]
     folder = "tests/e2e/clients/drivers" if name == "driver" else "python/examples"

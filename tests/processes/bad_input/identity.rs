@@ -57,7 +57,7 @@ async fn assert_shut_out(cluster: &TestCluster, mut n3: Server) {
     let n1 = cluster.direct(N1).await;
     n1.put("k", "after", Level::Quorum).await.unwrap_or_else(|failure| panic!("{failure}"));
     let failure = n1.put("k", "never", Level::All).await.expect_err("n3 must not acknowledge");
-    assert!(failure.to_string().contains("cannot reach n3"), "{failure}");
+    assert!(failure.to_string().contains("n3 cannot be reached"), "{failure}");
     assert_eq!(cluster.direct(N2).await.values("k", Level::Quorum).await, Ok(vec!["after".to_owned()]));
     for observer in [N1, N2] {
         let log = cluster.log(observer);
