@@ -78,9 +78,9 @@ quick: prepare-lints ## check the uncommitted change, or all since the commit BA
 test: test-binary ## run the tests that need only what the build needs: those in Rust, with real processes too
 	scripts/run-tests $(IN_PROFILE) </dev/null
 
-test-slow: prepare ## run the slowest tests in Rust: the searches for all planted bugs, and 5,000 joins
-	cargo test $(IN_PROFILE) --no-fail-fast --lib --test movement --test drivers -- \
-		--ignored every_planted_bug join_and_leave_move </dev/null
+test-slow: prepare ## run the slowest tests in Rust: all planted bugs, more seeds, more damaged requests, 5,000 joins
+	cargo test $(IN_PROFILE) --no-fail-fast --lib --test movement --test drivers --test seeds --test damaged -- \
+		--ignored every_planted_bug join_and_leave_move the_later_seeds a_million_damaged </dev/null
 
 # A suite that fails does not hide the others. .ci/run names in DONE the targets that it makes itself.
 test-all: ## run both, and the end-to-end tests

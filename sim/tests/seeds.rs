@@ -1,6 +1,7 @@
 //! What any seed must do: nothing is broken, everything is tried, and the same seed does the same again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::thread;
 
 use quorate_protocol::Defect;
@@ -53,25 +54,63 @@ fn no_seed_breaks_a_promise_and_every_fault_takes_effect() {
     assert!((600..995).contains(&all.success_permille()), "{} of 1000 operations succeeded", all.success_permille());
 }
 
-/// Seeds of a workload break no promise.
-fn hold(traffic: Traffic, seeds: u64) {
+/// How many seeds each workload runs. `make test` runs the first tenth, and `make test-all` the others.
+const WORKLOADS: [(Traffic, u64); 17] = [
+    (Traffic::Repair, SEEDS / 5),
+    (Traffic::Membership, SEEDS),
+    (Traffic::Upgrade, SEEDS / 2),
+    (Traffic::Recovery, SEEDS / 2),
+    (Traffic::Regions, SEEDS / 2),
+    (Traffic::Clock, SEEDS / 2),
+    (Traffic::Scan, SEEDS),
+    (Traffic::Lock, SEEDS),
+    (Traffic::Watch, SEEDS),
+    (Traffic::Feed, SEEDS / 5),
+    (Traffic::Staleness, SEEDS / 5),
+    (Traffic::Types, SEEDS),
+    (Traffic::Expiry, SEEDS / 5),
+    (Traffic::Batch, SEEDS / 2),
+    (Traffic::Transactions, SEEDS / 2),
+    (Traffic::Log, SEEDS / 5),
+    (Traffic::Backup, SEEDS / 2),
+];
+
+const FIRST_ONE_IN: u64 = 10;
+
+fn assert_no_violation(traffic: Traffic, seeds: RangeInclusive<u64>) {
     let limits = Limits { traffic: Some(traffic), ..Limits::default() };
-    for seed in 1..=seeds {
+    for seed in seeds {
         let report = simulate(&Options::draw(seed, limits.clone()), false);
-        assert!(report.violations.is_empty(), "seed {seed}: {}", report.violations[0]);
+        assert!(report.violations.is_empty(), "{traffic}, seed {seed}: {}", report.violations[0]);
     }
+}
+
+/// The first seeds of a workload break no promise.
+fn hold(traffic: Traffic) {
+    let (_, seeds) = WORKLOADS.iter().find(|(listed, _)| *listed == traffic).expect("WORKLOADS lists the workload");
+    assert_no_violation(traffic, 1..=seeds / FIRST_ONE_IN);
+}
+
+#[test]
+#[ignore = "takes minutes; `make test-all` runs it"]
+fn the_later_seeds_of_each_workload_break_no_promise() {
+    thread::scope(|scope| {
+        for (traffic, seeds) in WORKLOADS {
+            scope.spawn(move || assert_no_violation(traffic, seeds / FIRST_ONE_IN + 1..=seeds));
+        }
+    });
 }
 
 /// Hints bring nearly everything that a replica has missed, and so hide what comparing does not bring.
 #[test]
 fn replicas_get_what_they_missed_also_without_hints() {
-    hold(Traffic::Repair, SEEDS / 5);
+    hold(Traffic::Repair);
 }
 
 /// Nothing that was promised is lost while the homes of keys change, and every change comes to its end.
 #[test]
 fn keys_move_while_clients_use_them() {
-    hold(Traffic::Membership, SEEDS);
+    hold(Traffic::Membership);
 }
 
 #[test]
@@ -93,7 +132,7 @@ fn new_replicas_copy_records_in_bulk() {
 /// Nodes of two releases work together, the upgrade is finalised, and nodes come back from lost disks.
 #[test]
 fn a_cluster_is_upgraded_and_nodes_are_rebuilt_while_clients_work() {
-    hold(Traffic::Upgrade, SEEDS / 2);
+    hold(Traffic::Upgrade);
     let limits = Limits { traffic: Some(Traffic::Upgrade), ..Limits::default() };
     let traces: Vec<_> = (1..=60).map(|seed| simulate(&Options::draw(seed, limits.clone()), true).trace).collect();
     for event in ["founds a cluster", "in generation 0", "in generation 2", "had lost", "mark your", "is stopping"] {
@@ -104,7 +143,7 @@ fn a_cluster_is_upgraded_and_nodes_are_rebuilt_while_clients_work() {
 /// Keys with a majority lose nothing. The others keep what is left, and are served again.
 #[test]
 fn a_cluster_recovers_from_the_loss_of_most_copies_while_clients_work() {
-    hold(Traffic::Recovery, SEEDS / 2);
+    hold(Traffic::Recovery);
     let is_partial = |line: &str| !line.contains(" 0 keys are whole") && !line.contains(" 0 are damaged");
     assert!(some_run_has(Traffic::Recovery, |line| line.contains("recovers:") && is_partial(line)));
     assert!(some_run_has(Traffic::Recovery, |line| line.contains("recovers:") && !line.contains(" 0 have no copy")));
@@ -112,7 +151,7 @@ fn a_cluster_recovers_from_the_loss_of_most_copies_while_clients_work() {
 
 #[test]
 fn local_levels_keep_their_promises_while_regions_change() {
-    hold(Traffic::Regions, SEEDS / 2);
+    hold(Traffic::Regions);
     for event in ["at local_quorum@", "at each_quorum", "Region(Remove", "refilling", "purges", "commit T"] {
         assert!(some_run_has(Traffic::Regions, |line| line.contains(event)), "no run has: {event}");
     }
@@ -126,7 +165,7 @@ fn nodes_restart_alone_and_names_are_used_again() {
 
 #[test]
 fn one_wrong_clock_of_three_changes_no_answer() {
-    hold(Traffic::Clock, SEEDS / 2);
+    hold(Traffic::Clock);
     assert!(some_run_has(Traffic::Clock, |line| line.contains("-> c2 time ")));
 }
 
@@ -139,29 +178,29 @@ fn some_run_has(traffic: Traffic, is_wanted: impl Fn(&str) -> bool) -> bool {
 /// Every key that is there all along is found once and in order, whoever fails or moves meanwhile.
 #[test]
 fn scans_find_every_key_while_others_write() {
-    hold(Traffic::Scan, SEEDS);
+    hold(Traffic::Scan);
 }
 
 /// Whoever has lost a lock overwrites nothing, although its writes come late and by other nodes.
 #[test]
 fn a_late_holder_of_a_lock_overwrites_nothing() {
-    hold(Traffic::Lock, SEEDS);
+    hold(Traffic::Lock);
 }
 
 /// Whoever follows all keys is told the last state of each, whatever has failed meanwhile.
 #[test]
 fn the_last_state_of_every_key_is_told() {
-    hold(Traffic::Watch, SEEDS);
+    hold(Traffic::Watch);
 }
 
 #[test]
 fn a_consumer_of_the_feed_ends_with_the_bucket() {
-    hold(Traffic::Feed, SEEDS / 5);
+    hold(Traffic::Feed);
 }
 
 #[test]
 fn no_read_is_staler_than_it_claims() {
-    hold(Traffic::Staleness, SEEDS / 5);
+    hold(Traffic::Staleness);
     for mark in OF_FEEDS {
         let event = format!("marks {mark}");
         assert!(some_run_has(Traffic::Staleness, |line| line.contains(&event)), "no run {event}");
@@ -171,7 +210,7 @@ fn no_read_is_staler_than_it_claims() {
 /// Every replica and every read shows of a collection what the operations that it knows of say.
 #[test]
 fn collections_and_counters_merge_as_their_operations_say() {
-    hold(Traffic::Types, SEEDS);
+    hold(Traffic::Types);
     for mark in OF_PAGES {
         let event = format!("marks {mark}");
         assert!(some_run_has(Traffic::Types, |line| line.contains(&event)), "no run {event}");
@@ -181,23 +220,23 @@ fn collections_and_counters_merge_as_their_operations_say() {
 /// No value is shown after its time, and none comes back.
 #[test]
 fn values_expire_for_good() {
-    hold(Traffic::Expiry, SEEDS / 5);
+    hold(Traffic::Expiry);
 }
 
 #[test]
 fn a_write_of_a_batch_keeps_the_promises_of_a_single_one() {
-    hold(Traffic::Batch, SEEDS / 2);
+    hold(Traffic::Batch);
 }
 
 #[test]
 fn transactions_are_strictly_serializable_and_logs_keep_their_order() {
-    hold(Traffic::Transactions, SEEDS / 2);
-    hold(Traffic::Log, SEEDS / 5);
+    hold(Traffic::Transactions);
+    hold(Traffic::Log);
 }
 
 #[test]
 fn a_backup_is_of_one_instant() {
-    hold(Traffic::Backup, SEEDS / 2);
+    hold(Traffic::Backup);
 }
 
 /// Campaigns that always began at the same seed had the code fitted to it. What fails elsewhere is written down and
