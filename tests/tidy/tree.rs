@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::fmt;
 use std::fs;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use super::source::Source;
 
@@ -65,17 +66,19 @@ pub(crate) struct Tree {
 }
 
 impl Tree {
-    /// Reads the repository.
+    /// Reads the repository, once for all tests.
     ///
     /// # Panics
     /// When a file cannot be read, or when hardly any is found: a rule that reads nothing would pass.
-    pub(crate) fn read() -> Self {
-        let mut texts = Vec::new();
-        collect(root(), "", &mut texts);
-        texts.sort_by(|a, b| a.path.cmp(&b.path));
-        let tree = Self::of(texts);
-        assert!(tree.sources.len() > 50, "only {} Rust files below {}", tree.sources.len(), root().display());
-        tree
+    pub(crate) fn read() -> &'static Self {
+        static TREE: LazyLock<Tree> = LazyLock::new(|| {
+            let mut texts = Vec::new();
+            collect(root(), "", &mut texts);
+            texts.sort_by(|a, b| a.path.cmp(&b.path));
+            Tree::of(texts)
+        });
+        assert!(TREE.sources.len() > 50, "only {} Rust files below {}", TREE.sources.len(), root().display());
+        &TREE
     }
 
     /// Takes the files as given.
