@@ -1,8 +1,8 @@
 # Builds, runs and checks Quorate. `make help` lists the targets; CONTRIBUTING.md says more.
 #
 # The demo, the tests in Rust and the lints share the profile of plain `cargo run` and `cargo test`, which compiles
-# quickly; PROFILE=release optimises the demo and those tests. The end-to-end tests put nodes under load, and always
-# take the optimised binary of `make`. CARGO_TARGET_DIR says where all of it is built, ./target by default.
+# quickly; PROFILE=release optimises the demo and those tests. The slow tests and the end-to-end tests are always
+# optimised. CARGO_TARGET_DIR says where all of it is built, ./target by default.
 #
 # Only the last command of `demo` reads stdin. All others get /dev/null, so that a script piped into `make demo` reaches
 # it whole.
@@ -78,9 +78,8 @@ quick: prepare-lints ## check the uncommitted change, or all since the commit BA
 test: test-binary ## run the tests that need only what the build needs: those in Rust, with real processes too
 	scripts/run-tests $(IN_PROFILE) </dev/null
 
-test-slow: prepare ## run the slowest tests in Rust: all planted bugs, more seeds, more damaged requests, 5,000 joins
-	cargo test $(IN_PROFILE) --no-fail-fast --lib --test movement --test drivers --test seeds --test damaged -- \
-		--ignored every_planted_bug join_and_leave_move the_later_seeds a_million_damaged </dev/null
+test-slow: prepare ## run the slowest tests in Rust: all planted bugs, more seeds, larger models, 5,000 joins
+	scripts/run-slow-tests $(LOCKED) </dev/null
 
 # A suite that fails does not hide the others. .ci/run names in DONE the targets that it makes itself.
 test-all: ## run both, and the end-to-end tests

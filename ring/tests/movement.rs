@@ -116,7 +116,7 @@ fn join_and_leave_move_less_than_one_and_a_half_of_the_ideal() {
     assert_eq!((movement.joins.above, movement.leaves.above), (0, 0));
 }
 
-/// Clusters for each number of zones, in the tests that always run.
+/// Clusters for each number of zones, in `make test-all`.
 const CLUSTERS: u64 = 4;
 
 /// Grows clusters with the default settings from 3 nodes to 50.
@@ -129,8 +129,15 @@ fn up_to_50_nodes(clusters: u64, zones: u64) -> Movement {
     movement
 }
 
+#[test]
+fn that_holds_in_one_cluster_with_three_zones() {
+    let movement = up_to_50_nodes(1, 3);
+    assert_eq!((movement.joins.above, movement.leaves.above), (0, 0));
+}
+
 /// From 41 nodes on it once was more: the capacity of all nodes fell by a copy at once.
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn that_holds_from_3_nodes_to_50_with_the_default_settings() {
     for movement in [0, 2, 3].map(|zones| up_to_50_nodes(CLUSTERS, zones)) {
         assert_eq!((movement.joins.above, movement.leaves.above), (0, 0));
@@ -138,6 +145,7 @@ fn that_holds_from_3_nodes_to_50_with_the_default_settings() {
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn it_holds_with_more_zones_than_copies_too() {
     for movement in [4, 5].map(|zones| up_to_50_nodes(CLUSTERS, zones)) {
         assert_eq!((movement.joins.above, movement.leaves.above), (0, 0));

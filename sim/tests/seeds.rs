@@ -30,6 +30,7 @@ fn first_failing(defect: Defect) -> Option<Report> {
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn no_seed_breaks_a_promise_and_every_fault_takes_effect() {
     let campaign = |thread: u64| {
         let mut campaign = Campaign::default();
@@ -54,7 +55,14 @@ fn no_seed_breaks_a_promise_and_every_fault_takes_effect() {
     assert!((600..995).contains(&all.success_permille()), "{} of 1000 operations succeeded", all.success_permille());
 }
 
-/// How many seeds each workload runs. `make test` runs the first tenth, and `make test-all` the others.
+#[test]
+fn the_first_seeds_of_the_campaign_break_no_promise() {
+    for seed in 1..=20 {
+        assert_eq!(run(seed).violations, [], "seed {seed}");
+    }
+}
+
+/// How many seeds each workload runs. `make test` runs the [`FIRST_SEEDS`], and `make test-all` the others.
 const WORKLOADS: [(Traffic, u64); 17] = [
     (Traffic::Repair, SEEDS / 5),
     (Traffic::Membership, SEEDS),
@@ -75,7 +83,7 @@ const WORKLOADS: [(Traffic, u64); 17] = [
     (Traffic::Backup, SEEDS / 2),
 ];
 
-const FIRST_ONE_IN: u64 = 10;
+const FIRST_SEEDS: u64 = 5;
 
 fn assert_no_violation(traffic: Traffic, seeds: RangeInclusive<u64>) {
     let limits = Limits { traffic: Some(traffic), ..Limits::default() };
@@ -87,8 +95,8 @@ fn assert_no_violation(traffic: Traffic, seeds: RangeInclusive<u64>) {
 
 /// The first seeds of a workload break no promise.
 fn hold(traffic: Traffic) {
-    let (_, seeds) = WORKLOADS.iter().find(|(listed, _)| *listed == traffic).expect("WORKLOADS lists the workload");
-    assert_no_violation(traffic, 1..=seeds / FIRST_ONE_IN);
+    assert!(WORKLOADS.iter().any(|(listed, _)| *listed == traffic), "WORKLOADS lacks {traffic}");
+    assert_no_violation(traffic, 1..=FIRST_SEEDS);
 }
 
 #[test]
@@ -96,7 +104,7 @@ fn hold(traffic: Traffic) {
 fn the_later_seeds_of_each_workload_break_no_promise() {
     thread::scope(|scope| {
         for (traffic, seeds) in WORKLOADS {
-            scope.spawn(move || assert_no_violation(traffic, seeds / FIRST_ONE_IN + 1..=seeds));
+            scope.spawn(move || assert_no_violation(traffic, FIRST_SEEDS + 1..=seeds));
         }
     });
 }
@@ -115,29 +123,20 @@ fn keys_move_while_clients_use_them() {
 
 #[test]
 fn nodes_really_join_and_leave() {
-    let limits = Limits { traffic: Some(Traffic::Membership), ..Limits::default() };
-    for event in ["has joined, and starts", "has left, and is stopped"] {
-        let trace = |seed| simulate(&Options::draw(seed, limits.clone()), true).trace;
-        assert!((1..=100).any(|seed| trace(seed).iter().any(|line| line.contains(event))), "no node {event}");
-    }
+    assert_runs_show(Traffic::Membership, ["has joined, and starts", "has left, and is stopped"]);
 }
 
 #[test]
 fn new_replicas_copy_records_in_bulk() {
-    let limits = Limits { traffic: Some(Traffic::Membership), ..Limits::default() };
-    let trace = |seed| simulate(&Options::draw(seed, limits.clone()), true).trace;
-    assert!((1..=100).any(|seed| trace(seed).iter().any(|line| line.contains("copy with 1 records"))));
+    assert_runs_show(Traffic::Membership, ["copy with 1 records"]);
 }
 
 /// Nodes of two releases work together, the upgrade is finalised, and nodes come back from lost disks.
 #[test]
 fn a_cluster_is_upgraded_and_nodes_are_rebuilt_while_clients_work() {
     hold(Traffic::Upgrade);
-    let limits = Limits { traffic: Some(Traffic::Upgrade), ..Limits::default() };
-    let traces: Vec<_> = (1..=60).map(|seed| simulate(&Options::draw(seed, limits.clone()), true).trace).collect();
-    for event in ["founds a cluster", "in generation 0", "in generation 2", "had lost", "mark your", "is stopping"] {
-        assert!(traces.iter().flatten().any(|line| line.contains(event)), "no run has: {event}");
-    }
+    let events = ["founds a cluster", "in generation 0", "in generation 2", "had lost", "mark your", "is stopping"];
+    assert_runs_show(Traffic::Upgrade, events);
 }
 
 /// Keys with a majority lose nothing. The others keep what is left, and are served again.
@@ -152,27 +151,42 @@ fn a_cluster_recovers_from_the_loss_of_most_copies_while_clients_work() {
 #[test]
 fn local_levels_keep_their_promises_while_regions_change() {
     hold(Traffic::Regions);
-    for event in ["at local_quorum@", "at each_quorum", "Region(Remove", "refilling", "purges", "commit T"] {
-        assert!(some_run_has(Traffic::Regions, |line| line.contains(event)), "no run has: {event}");
-    }
+    let events = ["at local_quorum@", "at each_quorum", "Region(Remove", "refilling", "purges", "commit T"];
+    assert_runs_show(Traffic::Regions, events);
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn nodes_restart_alone_and_names_are_used_again() {
-    assert!(some_run_has(Traffic::Eventual, |line| line.contains("back to its snapshot")));
-    assert!(some_run_has(Traffic::Membership, |line| line.contains("has joined, and starts in generation 1")));
+    assert_runs_show(Traffic::Eventual, ["back to its snapshot"]);
+    assert_runs_show(Traffic::Membership, ["has joined, and starts in generation 1"]);
 }
 
 #[test]
 fn one_wrong_clock_of_three_changes_no_answer() {
     hold(Traffic::Clock);
-    assert!(some_run_has(Traffic::Clock, |line| line.contains("-> c2 time ")));
+    assert_runs_show(Traffic::Clock, ["-> c2 time "]);
+}
+
+/// The traces of the first 100 seeds. A seed runs only when its trace is asked for.
+fn traces(traffic: Traffic) -> impl Iterator<Item = Vec<String>> {
+    let limits = Limits { traffic: Some(traffic), ..Limits::default() };
+    (1..=100).map(move |seed| simulate(&Options::draw(seed, limits.clone()), true).trace)
+}
+
+/// Each event is a part of some line in those traces.
+fn assert_runs_show(traffic: Traffic, events: impl IntoIterator<Item = impl ToString>) {
+    let mut missing: Vec<String> = events.into_iter().map(|event| event.to_string()).collect();
+    let has_all = traces(traffic).any(|trace| {
+        missing.retain(|event| !trace.iter().any(|line| line.contains(event)));
+        missing.is_empty()
+    });
+    assert!(has_all, "no run of {traffic} has: {missing:?}");
 }
 
 /// Whether the trace of one of the first seeds has such a line.
 fn some_run_has(traffic: Traffic, is_wanted: impl Fn(&str) -> bool) -> bool {
-    let limits = Limits { traffic: Some(traffic), ..Limits::default() };
-    (1..=100).any(|seed| simulate(&Options::draw(seed, limits.clone()), true).trace.iter().any(|line| is_wanted(line)))
+    traces(traffic).flatten().any(|line| is_wanted(&line))
 }
 
 /// Every key that is there all along is found once and in order, whoever fails or moves meanwhile.
@@ -201,20 +215,14 @@ fn a_consumer_of_the_feed_ends_with_the_bucket() {
 #[test]
 fn no_read_is_staler_than_it_claims() {
     hold(Traffic::Staleness);
-    for mark in OF_FEEDS {
-        let event = format!("marks {mark}");
-        assert!(some_run_has(Traffic::Staleness, |line| line.contains(&event)), "no run {event}");
-    }
+    assert_runs_show(Traffic::Staleness, OF_FEEDS.iter().map(|mark| format!("marks {mark}")));
 }
 
 /// Every replica and every read shows of a collection what the operations that it knows of say.
 #[test]
 fn collections_and_counters_merge_as_their_operations_say() {
     hold(Traffic::Types);
-    for mark in OF_PAGES {
-        let event = format!("marks {mark}");
-        assert!(some_run_has(Traffic::Types, |line| line.contains(&event)), "no run {event}");
-    }
+    assert_runs_show(Traffic::Types, OF_PAGES.iter().map(|mark| format!("marks {mark}")));
 }
 
 /// No value is shown after its time, and none comes back.
@@ -242,6 +250,7 @@ fn a_backup_is_of_one_instant() {
 /// Campaigns that always began at the same seed had the code fitted to it. What fails elsewhere is written down and
 /// stays fixed, as far as a seed still gives the same run.
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn no_seed_that_ever_failed_breaks_a_promise() {
     let lines = include_str!("failed-seeds").lines().filter(|line| !line.starts_with('#'));
     for line in lines {

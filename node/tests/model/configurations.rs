@@ -1,7 +1,8 @@
 //! The configurations, and how many states each has.
 //!
 //! A number that changes is no failure of the protocol: it says that the protocol is another one, and that its author
-//! may look again at what that allows. The small ones are a part of every test run, the large ones of `make model`.
+//! may look again at what that allows. `make test` runs those of up to 15,000 states, and `make test-all` the
+//! others, except those named `large_`. `make model` runs all.
 //!
 //! Where nothing else is said, a proposer has one round, a beaten one rests, and nobody is told what was chosen.
 
@@ -227,6 +228,7 @@ fn agrees(clients: &'static [&'static [Do]]) -> Scenario {
 
 /// T1.
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m1_a_put_and_a_compare_and_set_then_a_read() {
     let marks = [
         Mark::ChainReadRepaired,
@@ -239,6 +241,7 @@ fn m1_a_put_and_a_compare_and_set_then_a_read() {
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m2_two_compare_and_sets_with_one_token_then_a_read() {
     let marks = [Mark::ChainReadRepaired, Mark::UndecidedAdopted, Mark::RoundContended, Mark::CasFailureRecorded];
     holds(&last_waits(&[&[CasUnchanged(10)], &[CasUnchanged(20)], &[Get]]), 30_032, &marks);
@@ -258,6 +261,7 @@ fn m1_a_read_whose_repair_is_rejected_begins_again() {
 
 /// T9: it finds what it had sent, or does not.
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn a_beaten_proposer_tries_again_at_another_ballot() {
     let scenario = two_rounds(Scenario::new(&[&[Put(10)], &[CasAbsent(20)]]));
     holds(
@@ -273,6 +277,7 @@ fn m3_a_put_and_one_reader_twice() {
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m4_a_retried_increment_counts_once() {
     holds(&retries(&[&[Increment]]), 18_976, &[Mark::OnceFound, Mark::UndecidedAdopted, Mark::RoundContended]);
 }
@@ -291,6 +296,7 @@ fn m6_an_eventual_put_and_one_reader_twice() {
 
 /// T12.
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m7_an_eventual_put_and_a_delete_then_a_read() {
     let marks = [Mark::ChainReadDirty, Mark::ChainReadRepaired, Mark::Absorbed, Mark::UndecidedAdopted];
     holds(&Scenario::new(&[&[EventualPut(10)], &[Delete, Get]]), 16_425, &marks);
@@ -298,6 +304,7 @@ fn m7_an_eventual_put_and_a_delete_then_a_read() {
 
 /// T75. The read goes to a node of its own, and is answered only if it comes before the vote or after the outcome.
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m32_a_vote_and_its_outcome_beside_an_eventual_put_and_a_read() {
     let scenario = Scenario {
         prelude: &[Cue::Done(0)],
@@ -308,6 +315,7 @@ fn m32_a_vote_and_its_outcome_beside_an_eventual_put_and_a_read() {
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn reads_at_quorum_see_a_linearizable_put_and_do_not_go_back() {
     let scenario = Scenario { prelude: AFTER_HALF_A_PUT, ..Scenario::new(&[&[Put(10)], &[EventualGet, EventualGet]]) };
     holds(&scenario, 29_391, &[Mark::ChainReadFast, Mark::ChainReadRepaired, Mark::BlockingRepair]);
@@ -315,18 +323,21 @@ fn reads_at_quorum_see_a_linearizable_put_and_do_not_go_back() {
 
 /// A replica shows the put from memory, and then forgets that it was chosen.
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn reads_at_quorum_do_not_go_back_after_a_crash() {
     let scenario = Scenario { prelude: AFTER_A_PUT, ..learns(&[&[Put(10)], &[EventualGet, EventualGet]]) };
     holds(&Scenario { crash: Some(Crash::Restart), ..scenario }, 198_614, &[Mark::ChainReadFast]);
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn a_read_at_quorum_sees_a_put_whose_state_the_next_one_has_replaced() {
     let scenario = Scenario { prelude: AFTER_A_PUT, ..Scenario::new(&[&[Put(10), Delete], &[EventualGet]]) };
     holds(&scenario, 70_221, &[Mark::ChainReadRepaired]);
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn a_read_at_quorum_sees_a_transaction_whose_outcome_is_not_written_yet() {
     let scenario = Scenario { prelude: &[Cue::Done(0)], ..learns(&[&[Vote(20), Commit], &[EventualGet]]) };
     holds(&scenario, 87_653, &[Mark::ChainReadFast]);
@@ -334,6 +345,7 @@ fn a_read_at_quorum_sees_a_transaction_whose_outcome_is_not_written_yet() {
 
 /// T36.
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m8_an_eventual_put_and_a_compare_and_set_then_a_read() {
     let marks = [Mark::ChainReadDirty, Mark::ChainReadRepaired, Mark::Absorbed, Mark::CasFailureRecorded];
     holds(&Scenario::new(&[&[EventualPut(10)], &[CasAbsent(20), Get]]), 16_425, &marks);
@@ -341,6 +353,7 @@ fn m8_an_eventual_put_and_a_compare_and_set_then_a_read() {
 
 /// T14.
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m8_an_eventual_put_that_only_a_losing_state_has_seen() {
     let scenario = Scenario::new(&[&[EventualPut(10)], &[Put(20)], &[Put(30), Get]]);
     holds_without(
@@ -352,6 +365,7 @@ fn m8_an_eventual_put_that_only_a_losing_state_has_seen() {
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m9_a_node_restarts_between_two_puts_and_reads() {
     holds(&restarts(&[&[Put(10), Put(20), Get]]), 27_783, &[Mark::ChainReadRepaired]);
 }
@@ -368,6 +382,7 @@ fn m9_a_node_restarts_while_replicas_learn() {
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m11_two_puts_in_one_round_trip_each_and_a_compare_and_set() {
     let marks = [Mark::StickyRound, Mark::AcceptRejected, Mark::UndecidedAdopted, Mark::CasFailureRecorded];
     holds(&lin_only(Scenario::new(&[&[Put(10), Put(20)], &[CasAbsent(30)]])), 92_333, &marks);
@@ -375,6 +390,7 @@ fn m11_two_puts_in_one_round_trip_each_and_a_compare_and_set() {
 
 /// What was sent before the end arrives after some have removed their records, or all.
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m12_a_put_from_before_the_end_and_one_after_it() {
     let scenario = purges(&[&[Put(30)], &[Put(10), Delete, End, Put(20)]], AFTER_AN_END);
     holds_without(&scenario, Some(0), 22_987, &[Mark::KeyPurged]);
@@ -399,6 +415,7 @@ fn m12_a_node_restarts_and_has_lost_an_eventual_put() {
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m13_a_chain_ends_beside_a_put() {
     holds(&purges(&[&[Put(10), Delete, End], &[Put(20)]], BEFORE_AN_END), 31_398, &[Mark::KeyPurged]);
 }
@@ -411,6 +428,7 @@ fn m13_a_put_that_misses_the_end_begins_again() {
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m14a_an_eventual_put_that_homes_know_by_an_undecided_state_only() {
     let scenario = moves(&[&[EventualPut(10)], &[Put(20)], &[EventualGet]], &[0, 1, 2], &[1, 2, 3]);
     holds(&Scenario { prelude: AFTER_A_MISSED_PUT, version: ProtocolVersion::V18, ..scenario }, 19_328, &[]);
@@ -450,18 +468,21 @@ fn eventual_reads_do_not_go_back_after_a_move() {
 
 /// T48.
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m21_two_readers_after_a_move() {
     let marks = [Mark::ChainReadContended, Mark::UndecidedAdopted];
     holds(&moved(&[&[Put(10)], &[CasAbsent(20)], &[Get], &[Get]]), 24_941, &marks);
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m22_a_put_and_a_read_after_a_move() {
     let marks = [Mark::ChainReadContended, Mark::UndecidedAdopted];
     holds(&moved(&[&[Put(10)], &[CasAbsent(20)], &[Put(30)], &[Get]]), 25_198, &marks);
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m23_two_nodes_want_different_layouts() {
     holds(&agrees(&[&[Agree], &[Agree]]), 129_359, &[Mark::StickyRound]);
 }

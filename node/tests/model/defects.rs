@@ -83,6 +83,7 @@ fn an_undecided_version_that_is_shown_was_not_chosen() {
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn what_joins_a_round_and_is_answered_from_its_promises_misses_what_was_acknowledged_before() {
     let scenario = with(Defect::JoinedAnsweredEarly, &[&[Put(10)], &[Put(20)], &[Cas(20, 30)]]);
     breaks(
@@ -113,6 +114,7 @@ fn a_put_that_was_acknowledged_before_a_delete_survives_it_if_absorbed_after() {
 
 /// T14. Random schedules had missed this one.
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn a_replica_that_judges_by_its_own_state_hides_an_acknowledged_put() {
     let scenario = with(Defect::CleanJudgedByReplier, &[&[EventualPut(10)], &[Put(20)], &[Put(30), Get]]);
     let scenario = Scenario { prelude: AFTER_A_DEAD_BRANCH, ..scenario };
@@ -126,6 +128,7 @@ fn a_replica_that_judges_by_its_own_state_hides_an_acknowledged_put() {
 
 /// T13.
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn a_one_round_trip_delete_among_eventual_puts_is_survived_by_an_earlier_one() {
     let scenario = with(Defect::StickyInMixedBucket, &[&[Put(10), Delete, Get], &[EventualPut(20)]]);
     breaks(Rule::Linearizable, 14, &Scenario { rounds_max: 2, prelude: AFTER_A_PUT, ..scenario });
@@ -222,6 +225,7 @@ fn a_state_that_is_left_over_from_other_homes_is_taken_for_chosen() {
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn what_only_old_homes_have_chosen_is_missing_after_the_move() {
     let prelude = &[
         Cue::Move,

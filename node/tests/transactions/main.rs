@@ -109,6 +109,7 @@ fn m30_a_transaction_is_sent_again_while_keys_forget_it() {
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m31_a_transfer_is_sent_twice_and_asked_about() {
     holds(&m31(), 179_603);
 }
@@ -129,6 +130,7 @@ fn a_snapshot_beside_a_transfer() {
 }
 
 #[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
 fn a_bulk_transaction_is_recovered_from_a_secondary_key_while_keys_forget_it() {
     holds(&bulk(&[THREE], 2, &[Commit(0), Job::SettleAt(0, 2), Get(0), Increment(1)]), 92_894);
 }
