@@ -1,6 +1,7 @@
 //! Pins: a command that reads a backup keeps [pruning](crate::prune) from deleting that backup.
 //!
-//! A pin is an empty file such as `reading-7-1-4.<random>`, whose name lists the backup and the backups that it needs.
+//! A pin is an empty file such as `reading-7-1-4.<random>.<target>`. Its name lists the backup and the backups that it
+//! needs, and ends with a hash of the name of the cluster into which the backup is restored.
 //!
 //! **Rules.**
 //! - *A reader* writes its pin, and then checks that the manifest is still there.
@@ -34,10 +35,15 @@ pub struct Pin {
 }
 
 impl Pin {
-    /// Pins a backup. Returns `None` if the directory or S3 store cannot be written.
-    pub async fn take(archive: &Archive, manifest: &Manifest) -> Result<Option<Self>, ArchiveError> {
+    /// Pins a backup, for a restore into the cluster `target` or only to read it. Returns `None` if the directory or S3
+    /// store cannot be written.
+    pub async fn take(
+        archive: &Archive,
+        manifest: &Manifest,
+        target: Option<&str>,
+    ) -> Result<Option<Self>, ArchiveError> {
         let numbers = Vec::from_iter([manifest.number].into_iter().chain(manifest.needs()).map(|it| it.to_string()));
-        let file = format!("{PREFIX}{}.{:016x}", numbers.join("-"), rand::random::<u64>());
+        let file = format!("{PREFIX}{}.{:016x}{}", numbers.join("-"), rand::random::<u64>(), ending(target));
         if !matches!(timeout(WRITE_WITHIN, archive.place.write(&file, &Bytes::new())).await, Ok(Ok(()))) {
             return Ok(None);
         }
@@ -56,10 +62,11 @@ impl Pin {
         Ok(Some(pin))
     }
 
-    /// The backups that a command is reading, or whose restore was interrupted within the last day.
-    pub async fn backups(archive: &Archive) -> Result<BTreeSet<u32>, ArchiveError> {
+    /// The backups whose restore into `cluster` is running, or was interrupted within the last day.
+    pub async fn unfinished(archive: &Archive, cluster: &str) -> Result<BTreeSet<u32>, ArchiveError> {
+        let pins = all(archive, false).await?.into_iter().filter(|(file, _)| file.ends_with(&ending(Some(cluster))));
         // A pin also lists the backups that its backup needs, which are all earlier.
-        Ok(all(archive, false).await?.into_iter().filter_map(|(_, numbers)| numbers.last().copied()).collect())
+        Ok(pins.filter_map(|(_, numbers)| numbers.last().copied()).collect())
     }
 
     /// Lets pruning delete the backup again.
@@ -84,8 +91,14 @@ pub(crate) async fn all(archive: &Archive, may_delete: bool) -> Result<Vec<(Stri
     Ok(pins)
 }
 
+/// The end of a pin's name. The hash keeps the cluster's name out of a place whose backups are encrypted.
+fn ending(target: Option<&str>) -> String {
+    format!(".{:016x}", target.map_or(0, |name| xxhash_rust::xxh3::xxh3_64(name.as_bytes())))
+}
+
 fn numbers(file: &str) -> Option<BTreeSet<u32>> {
-    let (numbers, random) = file.strip_prefix(PREFIX)?.split_once('.')?;
-    u64::from_str_radix(random, 16).ok().filter(|_| random.len() == 16)?;
+    let (numbers, rest) = file.strip_prefix(PREFIX)?.split_once('.')?;
+    let is_hash = |part: &str| part.len() == 16 && u64::from_str_radix(part, 16).is_ok();
+    rest.split_once('.').filter(|(random, target)| is_hash(random) && is_hash(target))?;
     numbers.split('-').map(|number| number.parse().ok()).collect()
 }

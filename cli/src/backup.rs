@@ -37,7 +37,7 @@ use serde_json::json;
 
 use self::audit::Audit;
 use self::options::{Keep, Place, Which};
-use crate::args::globals::{Globals, Output};
+use crate::args::globals::{Globals, Output, operator};
 use crate::args::numbers;
 use crate::error::CliError;
 use crate::error::exit::Exit;
@@ -212,7 +212,7 @@ pub(crate) async fn run(command: &BackupCommand, globals: &Globals) -> Result<Ex
         What::List { place } => return list(&place.open(false).await?, globals.output).await,
         What::Verify(which) => {
             let (archive, manifest) = which.open().await?;
-            let pin = Pin::take(&archive, &manifest).await?;
+            let pin = Pin::take(&archive, &manifest, None).await?;
             let checked = verify(&archive, &manifest).and_then(|()| archive.check_index(&manifest)).await;
             OptionFuture::from(pin.map(Pin::release)).await;
             checked?;
@@ -260,7 +260,8 @@ async fn put_back(
     if let Some(lack) = manifest.lack().filter(|_| misses_some) {
         return Err(BackupError::Partial(lack).into());
     }
-    let (number, pin) = (manifest.number, Pin::take(&archive, &manifest).await?);
+    let target = if mode.dry_run { None } else { Some(operator(globals).await?.topology().cluster.clone()) };
+    let (number, pin) = (manifest.number, Pin::take(&archive, &manifest, target.as_deref()).await?);
     if pin.is_none() {
         output::note(format_args!(
             "warning: the place takes no writes, so pruning may delete backup {number} meanwhile"

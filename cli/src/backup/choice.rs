@@ -43,14 +43,15 @@ pub(super) async fn check_last(
     Ok(())
 }
 
-/// A backup that was made during a restore, or after its interruption, lacks the keys that were not yet restored.
+/// A backup of a cluster during a restore, or after its interruption, lacks the keys that were not yet restored.
 pub(super) async fn check_unfinished(archive: &Archive, last: &Manifest) -> Result<(), CliError> {
-    let Some(earlier) = Pin::backups(archive).await?.into_iter().find(|number| *number < last.number) else {
+    let unfinished = Pin::unfinished(archive, &last.cluster).await?;
+    let Some(earlier) = unfinished.into_iter().find(|number| *number < last.number) else {
         return Ok(());
     };
     let doubt = format!(
-        "backup {earlier} is being read, or its restore was interrupted, so backup {} may lack keys",
-        last.number
+        "the restore of backup {earlier} into {} is running or was interrupted, so backup {} may lack keys",
+        last.cluster, last.number
     );
     Err(BackupError::Doubtful(doubt).into())
 }
