@@ -44,7 +44,7 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
     written.and_then(|()| out.flush()).map_err(|source| CliError::Stdout { source })
 }
 
-fn escaped_for(stream: &impl IsTerminal, text: impl fmt::Display) -> String {
+pub(crate) fn escaped_for(stream: &impl IsTerminal, text: impl fmt::Display) -> String {
     let text = text.to_string();
     if stream.is_terminal() { Shown(text.as_bytes()).to_string() } else { text }
 }

@@ -6,13 +6,11 @@
 //! - *Upon SIGHUP*: [`reload`].
 //! - *Upon the end of stdin, with `--exit-with-stdin`*: as upon SIGTERM. A parent that holds the other end of the pipe
 //!   takes its nodes with it however it ends, by SIGKILL too.
-//!
-//! Logs go to stderr, as text or JSON. `RUST_LOG` wins over `log.filter`; under both lies `tarpc=off`, because tarpc
-//! opens a span for every call.
 
 mod certificate;
 pub(crate) mod config;
 pub(crate) mod diagnostics;
+mod logging;
 pub(crate) mod planted;
 mod reload;
 pub(crate) mod settings;
@@ -26,8 +24,9 @@ use std::process;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_config::{Config, Log, LogFormat, Origin, Warning};
+use quorate_config::{Config, LogFormat, Origin, Warning};
 use quorate_rpc::admin::Faults;
+use quorate_server::log;
 use quorate_server::store::{Init, Store};
 use sd_notify::NotifyState;
 use serde_json::json;
@@ -36,14 +35,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::ParseError;
-use tracing_subscriber::prelude::*;
 
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::membership::node;
 use crate::output;
+use crate::server::logging::SetFilter;
 use crate::server::planted::Planted;
 use crate::server::settings::Settings;
 
@@ -132,8 +129,6 @@ impl Server {
 /// The server could not be set up.
 #[derive(Debug, thiserror::Error)]
 enum SetUpError {
-    #[error("{origin} is not a log filter; write a level such as info, or info,quorate_server=debug")]
-    Filter { origin: &'static str, source: ParseError },
     #[error("cannot start the threads that run requests")]
     Runtime { source: io::Error },
     #[error(
@@ -157,7 +152,16 @@ enum SetUpError {
 /// not start, or had to stop.
 pub(crate) fn run(command: &Server) -> Result<Exit, CliError> {
     let config = command.settings.read()?;
-    let set_filter = start_logging(&config.log)?;
+    let set_filter = logging::start(&config.log)?;
+    let ended = check_and_serve(config, command, set_filter);
+    match (log::flush(), ended) {
+        // Printing the error would wait for stderr, and a service manager could not start the node again.
+        (false, Err(error)) => Ok(error.exit()),
+        (_, ended) => ended.map(|()| Exit::Ok),
+    }
+}
+
+fn check_and_serve(config: Config, command: &Server, set_filter: SetFilter) -> Result<(), CliError> {
     check_exposure(&config, command.insecure)?;
     let is_founding = (command.init || command.bootstraps(&config)) && command.seed(&config).is_none();
     if is_founding && lists_nobody_to_ask(&config) && !command.init && !command.is_standalone() {
@@ -180,8 +184,7 @@ pub(crate) fn run(command: &Server) -> Result<Exit, CliError> {
         builder.worker_threads(threads);
     }
     let runtime = builder.enable_all().build().map_err(|source| CliError::failure(SetUpError::Runtime { source }))?;
-    runtime.block_on(serve(config, command, set_filter))?;
-    Ok(Exit::Ok)
+    runtime.block_on(serve(config, command, set_filter))
 }
 
 /// Whether the configuration lists this node alone, and does not say that a cluster of one is meant.
@@ -205,7 +208,7 @@ fn check_exposure(config: &Config, is_allowed: bool) -> Result<(), CliError> {
         (None, _) => {}
         (Some(addresses), false) => return Err(CliError::usage(SetUpError::Insecure { addresses })),
         // This warning bypasses the log, which a filter can silence.
-        (Some(addresses), true) => output::note(match config.log.format {
+        (Some(addresses), true) => logging::note(match config.log.format {
             LogFormat::Text => format!("warning: --insecure: {addresses} is open to anybody, without TLS and users"),
             LogFormat::Json => {
                 json!({ "level": "WARN", "message": "--insecure: open to anybody", "addresses": addresses }).to_string()
@@ -228,6 +231,7 @@ async fn serve(config: Config, command: &Server, set_filter: SetFilter) -> Resul
             && io::stdin().is_terminal()
             && let Some(plan) = node::plan_of_join(&config, member).await?
         {
+            log::flush();
             output::note(plan);
             node::confirm()?;
         }
@@ -237,7 +241,7 @@ async fn serve(config: Config, command: &Server, set_filter: SetFilter) -> Resul
     let join = command.seed(&config);
     let explains = command.is_standalone() && config.log.format == LogFormat::Text;
     if explains && let (Some(seed), None) = (&join, &command.join) {
-        output::note(format_args!("joining through {seed}; if no node runs there, start it or give --join"));
+        logging::note(format_args!("joining through {seed}; if no node runs there, start it or give --join"));
     }
     let advise = |error: &_| {
         if explains {
@@ -338,43 +342,13 @@ async fn end_at_once_upon_another(mut terminate: Signal, mut interrupt: Signal) 
         _ = interrupt.recv() => {}
     }
     warn!("ended by a second signal before the shutdown was complete");
+    log::flush();
     process::exit(Exit::Failure.code().into());
-}
-
-fn filter_of(log: &Log) -> Result<EnvFilter, CliError> {
-    let from_environment = std::env::var("RUST_LOG").ok().filter(|filter| !filter.is_empty());
-    let (origin, filter) = match from_environment {
-        Some(filter) => ("RUST_LOG", filter),
-        None => ("log.filter", log.filter.to_string()),
-    };
-    filter_over_defaults(&filter).map_err(|source| CliError::new(Exit::Usage, SetUpError::Filter { origin, source }))
-}
-
-type SetFilter = Box<dyn Fn(EnvFilter) + Send>;
-
-fn start_logging(log: &Log) -> Result<SetFilter, CliError> {
-    let (filter, handle) = tracing_subscriber::reload::Layer::new(filter_of(log)?);
-    // The node outlives its terminal, and must not panic then.
-    let lines = tracing_subscriber::fmt::layer().with_writer(io::stderr).log_internal_errors(false);
-    let lines = match log.format {
-        LogFormat::Text => {
-            lines.with_ansi(io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none()).boxed()
-        }
-        LogFormat::Json => lines.json().flatten_event(true).boxed(),
-    };
-    tracing_subscriber::registry().with(lines).with(filter).init();
-    Ok(Box::new(move |filter| handle.reload(filter).expect("the subscriber is never dropped")))
-}
-
-/// Later directives win, so the filter can name tarpc itself. A reload answers at any general level.
-fn filter_over_defaults(filter: &str) -> Result<EnvFilter, ParseError> {
-    EnvFilter::builder().parse(format!("tarpc=off,quorate_cli::server::reload=info,{filter}"))
 }
 
 #[cfg(test)]
 mod tests {
     use clap::Parser;
-    use quorate_config::LogFilter;
     use quorate_ring::NodeId;
     use quorate_rpc::admin::LinkFault;
 
@@ -400,30 +374,5 @@ mod tests {
         let faults = Words::try_parse_from(enabled).expect("options").server.initial_faults.expect("faults");
         let cut = LinkFault { cut: true, delay_micros: 5 };
         assert_eq!((faults.skew_ms, faults.links.get(&NodeId(2))), (-7, Some(&cut)));
-    }
-
-    #[test]
-    fn tarpc_is_quiet_unless_named() {
-        let quiet = filter_over_defaults("debug").expect("a filter").to_string();
-        assert!(quiet.contains("tarpc=off") && quiet.contains("debug"), "{quiet}");
-        let loud = filter_over_defaults("info,tarpc=trace").expect("a filter").to_string();
-        assert!(loud.contains("tarpc=trace") && !loud.contains("tarpc=off"), "{loud}");
-        assert!(filter_over_defaults("info,quorate_server=loud").is_err());
-    }
-
-    /// The server must accept every filter that `config check` accepts, with the same meaning.
-    #[test]
-    fn every_filter_of_a_configuration_is_one() {
-        for text in
-            ["off", "error", "info,tarpc=off", "warn, quorate_server::server = trace", "info,h2.client=debug,_a-b=warn"]
-        {
-            let filter: LogFilter = text.parse().expect("a filter");
-            let taken = filter_over_defaults(&filter.to_string())
-                .unwrap_or_else(|error| panic!("{filter}: {error}"))
-                .to_string();
-            let missing: Vec<&str> =
-                text.split(',').map(str::trim).filter(|rule| !taken.contains(&rule.replace(' ', ""))).collect();
-            assert_eq!(missing, Vec::<&str>::new(), "{taken}");
-        }
     }
 }

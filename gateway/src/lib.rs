@@ -27,6 +27,7 @@ mod pace;
 pub mod paging;
 mod redis;
 mod region_links;
+mod safety;
 mod session_token;
 
 use std::sync::Arc;
@@ -43,6 +44,7 @@ pub use harness::{Bug, Harness, Threads};
 pub use http::read_any_request;
 pub use redis::{CallError, Said, call, is_collection_command, run_any_commands};
 pub use region_links::{RegionLink, region_links};
+pub use safety::SafetyFields;
 
 /// Pause after a connection could not be accepted, as when descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -4,13 +4,14 @@ groups:
     rules:
       - alert: QuorateNoMajority
         expr: >-
-          2 * (sum without (peer) (quorate_peer_up) + 1) <= count without (peer) (quorate_peer_up) + 1
+          quorate_partitions_unavailable > 0
         for: 1m
         labels:
           severity: critical
         annotations:
           summary: >-
-            The node reaches no majority of the cluster. Its requests at `quorum` and above fail for many or all keys.
+            The node reaches no majority of the copies of some partitions. Its requests for their keys fail at `quorum`
+            and above.
           description: >-
             Run `quorate status`. Start the nodes that are down, or repair the network.
       - alert: QuorateSecondCluster
@@ -148,6 +149,18 @@ groups:
           description: >-
             Start the peer, or repair the network. If the peer's disk is lost, rebuild the peer with `--auto`, or use
             `quorate node replace`.
+      - alert: QuorateUnderReplicated
+        expr: >-
+          min by (job) (quorate_partitions_under_replicated) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Some partitions lack a copy, whichever node looks. The cluster survives fewer failures than it should.
+          description: >-
+            Run `quorate status`. Start the node that is down, or wait until a rebuilt node is filled. If a node is gone
+            for good, use `quorate node replace`.
       - alert: QuorateDamagedFile
         expr: >-
           quorate_damaged_files > 0
@@ -278,6 +291,18 @@ groups:
             again.
           description: >-
             Correct the error that the log of the node names, and reload again.
+      - alert: QuorateLogDropped
+        expr: >-
+          increase(quorate_log_lines_dropped_total[15m]) > 0 or increase(quorate_audit_lines_dropped_total[15m]) > 0
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The node has dropped lines of its log or of its audit file, and goes on serving.
+          description: >-
+            Check the program that reads the node's stderr, such as journald or a log driver. For the audit file, check
+            the disk.
       - alert: QuorateLoginsRefused
         expr: >-
           rate(quorate_logins_refused_total[5m]) > 0.1

@@ -12,6 +12,7 @@
 mod admission;
 mod clock;
 mod env;
+pub mod log;
 mod membership;
 mod metrics;
 mod monitor;

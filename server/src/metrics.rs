@@ -11,10 +11,12 @@ pub(crate) mod labels;
 pub(crate) mod lag;
 mod monitor;
 mod pages;
+pub(crate) mod process;
 pub(crate) mod progress;
 mod read_repair;
 pub(crate) mod redis;
 mod repair;
+pub(crate) mod safety;
 mod series;
 pub(crate) mod times;
 

@@ -72,6 +72,8 @@ pub(crate) struct Server {
     pub(crate) faults_enabled: bool,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) started: Instant,
+    /// The same time, in seconds since 1970.
+    pub(crate) started_s: u64,
     /// Serialises requests for the status and the metrics.
     pub(crate) inspections: Inspections,
     /// Limits the rate of log lines about refused callers.

@@ -378,6 +378,11 @@ impl Running {
         self.0.server.why_not_at(bucket, level)
     }
 
+    /// Returns how safe the keys of all buckets are, as this node sees the cluster.
+    pub fn safety(&self) -> quorate_protocol::membership::layout::Safety {
+        self.0.server.node.safety()
+    }
+
     /// Returns how many partitions of a bucket can be read and written at a level through this node.
     pub fn available(&self, bucket: &BucketProperties, level: ScopedLevel) -> usize {
         self.0.server.node.available(bucket, level)

@@ -9,7 +9,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::future::{BoxFuture, join_all};
 use quorate_anti_entropy::{HandoffOptions, HintLimits};
@@ -354,6 +354,7 @@ pub(crate) fn open(
         doors: options.doors,
         metrics,
         started: Instant::now(),
+        started_s: SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs()),
         layout_changed: watch::Sender::default(),
         healing: Healing::default(),
         is_leaving: AtomicBool::new(false),
@@ -500,7 +501,9 @@ impl Server {
         self.metrics.connection_bytes.set(i64::try_from(self.connections.bytes()).unwrap_or(i64::MAX));
         self.metrics.refresh(&self.store, self.node.layout().epoch().0, self.node.undecided().len(), peers);
         let valid_s = self.tls.as_ref().map(|tls| tls.expires_s().cast_signed() - self.now_s().cast_signed());
-        crate::metrics::lag::render(self)
+        crate::metrics::safety::render(self.node.safety())
+            + &crate::metrics::process::render(self.started_s)
+            + &crate::metrics::lag::render(self)
             + &crate::metrics::feed::render(self)
             + &self.metrics.monitor.render(&self.node.layout(), self.node.env.monitor.by_bucket.load(Ordering::Relaxed))
             + &split_brain::render(self)

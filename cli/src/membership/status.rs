@@ -7,6 +7,7 @@
 
 mod moves;
 mod partitions;
+mod safety;
 mod warnings;
 
 use std::collections::BTreeMap;
@@ -15,24 +16,28 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use quorate_client::{Client, Error};
-use quorate_gateway::{RegionLink, region_links};
+use quorate_gateway::{RegionLink, SafetyFields, region_links};
 use quorate_protocol::api::failure::Micros;
 use quorate_ring::NodeId;
-use quorate_rpc::kv::{PeerStatus, Status, Topology};
+use quorate_rpc::kv::{PeerStatus, Status};
 use serde::Serialize;
 
 use self::moves::RebalanceFields;
+use self::safety::FailOn;
 use crate::args::globals::{Globals, Output, client};
 use crate::error::CliError;
 use crate::error::exit::Exit;
+use crate::membership::layout;
 use crate::output::{self, Columns};
 
 /// Show the health of the nodes.
 ///
-/// A node that does not answer is a line of the table. The exit code is 0 if any node answered, and 6 if none did, or
-/// if the node of --node did not. So 0 does not mean that all are up. The number of records is the storage engine's
-/// estimate: it counts overwritten versions until they are compacted, so replicas that hold the same may show different
-/// numbers.
+/// The first line says whether all keys can be served, and how many more nodes may fail. A node that does not answer is
+/// a line of the table. The exit code is 0 if any node answered, and 6 if none did, or if the node of --node did not.
+/// So 0 does not mean that all is well: for that, give --fail-on.
+///
+/// The number of records is the storage engine's estimate: it counts overwritten versions until they are compacted, so
+/// replicas that hold the same may show different numbers.
 ///
 /// With regions, a second table has the round trip and the lag of each pair. Lag is the age of the oldest write that is
 /// not known to have arrived.
@@ -50,6 +55,10 @@ pub(crate) struct StatusCommand {
     /// purge of tombstones.
     #[arg(long, conflicts_with = "metrics")]
     partitions: bool,
+
+    /// End with 6 if the cluster is in this state, or in a worse one.
+    #[arg(long, value_name = "STATE", conflicts_with_all = ["metrics", "partitions"])]
+    fail_on: Option<FailOn>,
 }
 
 #[derive(Serialize)]
@@ -57,6 +66,8 @@ struct StatusFields {
     outcome: &'static str,
     cluster: String,
     epoch: u64,
+    /// `None` if no node tells where keys live.
+    safety: Option<SafetyFields>,
     #[serde(flatten)]
     moves: RebalanceFields,
     nodes: Vec<NodeAnswer<NodeFields>>,
@@ -158,23 +169,47 @@ pub(crate) async fn run(command: &StatusCommand, globals: &Globals) -> Result<Ex
         let answers = join_all(asked.iter().map(|node| client.partitions_of(*node))).await;
         partitions::print(collect(&client, &asked, answers, must_answer, partitions::fields)?, globals.output)?;
     } else {
-        let answers = join_all(asked.iter().map(|node| client.status_of(*node))).await;
-        let pace = answers.iter().flatten().map(|status| (status.moved, status.moved_in_ms)).max().unwrap_or_default();
-        let silent: Vec<_> = asked.iter().zip(&answers).filter(|(_, it)| it.is_err()).map(|(node, _)| *node).collect();
-        let mut links = region_links(&client, &Vec::from_iter(answers.iter().flatten().cloned())).await;
-        links.retain(|link| {
-            asked.iter().any(|node| client.regions().of(*node).is_some_and(|it| it.to_string() == link.to))
-        });
-        let mut nodes = collect(&client, &asked, answers, must_answer, NodeFields::from)?;
-        let moving = RebalanceFields::ask(&client, pace, &silent).await;
-        let warnings = warnings::ask(&client, asked.into_iter().filter(|node| !silent.contains(node))).await;
-        for NodeAnswer { node, answer, .. } in &mut nodes {
-            let is_provisional = warnings.contains(&format!("{node} {}", warnings::PROVISIONAL));
-            answer.iter_mut().for_each(|answer| answer.provisional = is_provisional);
-        }
-        print_status(&topology, moving, nodes, (links, warnings), globals.output)?;
+        return show_health(&client, asked, command, globals.output).await;
     }
     Ok(Exit::Ok)
+}
+
+async fn show_health(
+    client: &Client,
+    asked: Vec<NodeId>,
+    command: &StatusCommand,
+    output: Output,
+) -> Result<Exit, CliError> {
+    let answers = join_all(asked.iter().map(|node| client.status_of(*node))).await;
+    let statuses = Vec::from_iter(answers.iter().flatten().cloned());
+    let pace = statuses.iter().map(|status| (status.moved, status.moved_in_ms)).max().unwrap_or_default();
+    let silent: Vec<_> = asked.iter().zip(&answers).filter(|(_, it)| it.is_err()).map(|(node, _)| *node).collect();
+    let mut region_links = region_links(client, &statuses).await;
+    region_links
+        .retain(|link| asked.iter().any(|node| client.regions().of(*node).is_some_and(|it| it.to_string() == link.to)));
+    let mut nodes = collect(client, &asked, answers, command.node.is_some(), NodeFields::from)?;
+    let (safety, moves) = match layout::newest(client).await {
+        Ok((_, layout)) => {
+            (safety::best(&layout, &statuses), RebalanceFields::ask(client, &layout, pace, &silent).await)
+        }
+        Err(_) => Default::default(),
+    };
+    let warnings = warnings::ask(client, asked.into_iter().filter(|node| !silent.contains(node))).await;
+    for NodeAnswer { node, answer, .. } in &mut nodes {
+        let is_provisional = warnings.contains(&format!("{node} {}", warnings::PROVISIONAL));
+        answer.iter_mut().for_each(|answer| answer.provisional = is_provisional);
+    }
+    let fails = command.fail_on.is_some_and(|fail_on| fail_on.is_met(safety));
+    let (outcome, exit) = if fails { ("failed", Exit::Unavailable) } else { ("ok", Exit::Ok) };
+    let (cluster, epoch) = (client.topology().cluster.clone(), client.topology().ring.epoch.0);
+    let fields =
+        StatusFields { outcome, cluster, epoch, safety: safety.map(Into::into), moves, nodes, region_links, warnings };
+    let printed = match output {
+        Output::Json => output::print_json(&fields),
+        Output::Table | Output::Raw => print_health(fields),
+    };
+    // `status --fail-on degraded | head -1` must keep its exit code.
+    printed.or_else(|error| if error.is_closed_pipe() { Ok(()) } else { Err(error) }).map(|()| exit)
 }
 
 fn collect<A, T>(
@@ -259,49 +294,37 @@ fn print_metrics(nodes: Vec<NodeAnswer<MetricsText>>, output: Output) -> Result<
     Ok(())
 }
 
-fn print_status(
-    topology: &Topology,
-    moves: RebalanceFields,
-    nodes: Vec<NodeAnswer<NodeFields>>,
-    (region_links, warnings): (Vec<RegionLink>, Vec<String>),
-    output: Output,
-) -> Result<(), CliError> {
-    let (cluster, epoch) = (topology.cluster.clone(), topology.ring.epoch.0);
-    match output {
-        Output::Json => {
-            output::print_json(&StatusFields { outcome: "ok", cluster, epoch, moves, nodes, region_links, warnings })
+fn print_health(fields: StatusFields) -> Result<(), CliError> {
+    let StatusFields { cluster, epoch, safety, moves, nodes, region_links, warnings, .. } = fields;
+    output::print(safety.map_or_else(|| "No node says whether all keys can be served.".to_owned(), |it| it.summary))?;
+    output::print(format_args!("cluster {cluster}, epoch e{epoch}\n\n{}", status_table(&nodes)))?;
+    if !region_links.is_empty() {
+        output::print(format_args!("\n{}", links_table(region_links)))?;
+    }
+    warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
+    awaited(&nodes).into_iter().chain(out_of_hints(&nodes)).for_each(output::note);
+    if moves.partitions_moving > 0 {
+        output::note(moves.describe());
+    }
+    for NodeAnswer { node, error, answer, .. } in nodes {
+        if let Some(error) = error {
+            output::note(error);
         }
-        Output::Table | Output::Raw => {
-            output::print(format_args!("cluster {cluster}, epoch e{epoch}\n\n{}", status_table(&nodes)))?;
-            if !region_links.is_empty() {
-                output::print(format_args!("\n{}", links_table(region_links)))?;
-            }
-            warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
-            awaited(&nodes).into_iter().chain(out_of_hints(&nodes)).for_each(output::note);
-            if moves.partitions_moving > 0 {
-                output::note(moves.describe());
-            }
-            for NodeAnswer { node, error, answer, .. } in nodes {
-                if let Some(error) = error {
-                    output::note(error);
-                }
-                let Some(NodeFields { refusal, bug, damaged_files, .. }) = answer else { continue };
-                if !damaged_files.is_empty() {
-                    output::note(format_args!(
-                        "{node} cannot read {}; `quorate scrub` waits until that has healed, or says why it cannot",
-                        damaged_files.join(", ")
-                    ));
-                }
-                if let Some(refusal) = refusal {
-                    output::note(format_args!("{node} {refusal}"));
-                }
-                if let Some(bug) = bug {
-                    output::note(format_args!("{node} has the planted bug {bug}: it breaks its promises on purpose"));
-                }
-            }
-            Ok(())
+        let Some(NodeFields { refusal, bug, damaged_files, .. }) = answer else { continue };
+        if !damaged_files.is_empty() {
+            output::note(format_args!(
+                "{node} cannot read {}; `quorate scrub` waits until that has healed, or says why it cannot",
+                damaged_files.join(", ")
+            ));
+        }
+        if let Some(refusal) = refusal {
+            output::note(format_args!("{node} {refusal}"));
+        }
+        if let Some(bug) = bug {
+            output::note(format_args!("{node} has the planted bug {bug}: it breaks its promises on purpose"));
         }
     }
+    Ok(())
 }
 
 /// A line for each member that is down: the hints and tombstones kept for it.
@@ -331,7 +354,7 @@ fn awaited(nodes: &[NodeAnswer<NodeFields>]) -> Vec<String> {
             return format!("{down} runs, but is cut off from {from}; kept for it: {kept}");
         }
         format!(
-            "{down} cannot be reached; kept for it: {kept}. When it is back, it gets what else it lacks by comparing"
+            "{down} is down or cut off; kept for it: {kept}. When it is back, it gets what else it lacks by comparing"
         )
     };
     waiting.into_iter().map(line).collect()
@@ -498,12 +521,12 @@ mod tests {
     fn what_is_kept_for_a_node_that_is_down_is_told() {
         let end = "When it is back, it gets what else it lacks by comparing";
         let kept = "hints: 12 (the oldest for 1m 5s), records of deleted keys: 40";
-        assert_eq!(awaited(&nodes()), [format!("n3 cannot be reached; kept for it: {kept}. {end}")]);
+        assert_eq!(awaited(&nodes()), [format!("n3 is down or cut off; kept for it: {kept}. {end}")]);
         let mut none = nodes();
         let answer = none[0].answer.as_mut().expect("n1 answers");
         answer.records_deleted = 0;
         (answer.peers[0].hints, answer.peers[0].hint_ms) = (0, None);
-        assert_eq!(awaited(&none), [format!("n3 cannot be reached; kept for it: nothing. {end}")]);
+        assert_eq!(awaited(&none), [format!("n3 is down or cut off; kept for it: nothing. {end}")]);
         none[0].answer.as_mut().expect("n1 answers").peers[0].address.clear();
         assert!(awaited(&none).is_empty(), "it has left the cluster");
     }

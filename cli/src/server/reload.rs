@@ -11,7 +11,8 @@ use tokio::signal::unix::Signal;
 use tracing::{error, info, warn};
 use tracing_subscriber::EnvFilter;
 
-use super::{Server, SetFilter, SetUpError, exposed_addresses, filter_of};
+use super::logging::{SetFilter, filter_of};
+use super::{Server, SetUpError, exposed_addresses};
 use crate::error::CliError;
 
 /// Reloads upon each signal, as long as the node runs.

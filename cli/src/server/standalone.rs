@@ -16,7 +16,7 @@ use quorate_server::ServeError;
 use quorate_server::store::{Init, Store};
 
 use crate::error::CliError;
-use crate::output;
+use crate::server::logging::note;
 
 /// The node that founds the cluster.
 pub(super) const FIRST: NodeId = NodeId(1);
@@ -59,17 +59,17 @@ pub(super) fn seed(config: &Config) -> Option<String> {
 pub(super) fn introduce(config: &Config, listeners: &Listeners) {
     let (gateways, secure) = (listeners.addresses(), if config.tls.directory.is_some() { "s" } else { "" });
     let (node, listen) = (config.node.id, &config.node.listen);
-    output::note(format_args!("{node} runs without a configuration file. The same command starts it again."));
-    output::note(format_args!("  data     {}", config.node.data_dir.display()));
-    output::note(format_args!("  clients  quorate --cluster {listen} put greeting hello"));
+    note(format_args!("{node} runs without a configuration file. The same command starts it again."));
+    note(format_args!("  data     {}", config.node.data_dir.display()));
+    note(format_args!("  clients  quorate --cluster {listen} put greeting hello"));
     if let Some((_, address)) = gateways.redis.first() {
-        output::note(format_args!("  Redis    redis{secure}://{address}"));
+        note(format_args!("  Redis    redis{secure}://{address}"));
     }
     if let Some(address) = &gateways.http {
-        output::note(format_args!("  console  http{secure}://{address}"));
+        note(format_args!("  console  http{secure}://{address}"));
     }
     if Path::new("quorate.toml").exists() {
-        output::note("quorate.toml is not read: to use it, give --config quorate.toml");
+        note("quorate.toml is not read: to use it, give --config quorate.toml");
     }
 }
 
@@ -79,13 +79,13 @@ pub(super) fn advise(config: &Config, error: &ServeError) {
     let ServeError::Listen { address, .. } = error else { return };
     let (node, listen) = (config.node.id, &config.node.listen);
     if address != listen && TcpListener::bind(listen.to_string()).is_err_and(|it| it.kind() == ErrorKind::AddrInUse) {
-        return output::note(format_args!("{node} seems to run already, at {listen}; to add a node, give --node ID"));
+        return note(format_args!("{node} seems to run already, at {listen}; to add a node, give --node ID"));
     }
     let [redis, http] = [&config.redis.listeners, &config.http.listeners].map(|all| Some(&all.first()?.address));
     let settings = [("node.listen", Some(&config.node.listen)), ("redis.address", redis), ("http.address", http)];
     if let Some((key, _)) = settings.iter().find(|(_, value)| *value == Some(address)) {
         let host = reachable_host(address);
-        output::note(format_args!("to use another port, give --set {key}={host}:PORT; to add a node, --node ID"));
+        note(format_args!("to use another port, give --set {key}={host}:PORT; to add a node, --node ID"));
     }
 }
 

@@ -15,15 +15,16 @@ export const actions = {
 };
 
 export function view() {
-  const { name, node, nodes, buckets, partitions, epoch } = live.cluster;
+  const { name, node, nodes, buckets, partitions, epoch, safety } = live.cluster;
   const bucket = buckets.find((it) => it.name === bucketName) ?? buckets[0];
   const unreached = nodes.filter(({ up }) => !up).map((it) => it.node);
-  const lede = `Cluster \`${name}\` as ${node} sees it: ${plural(nodes.length, "node")}, ` +
+  const [verdict, figures] = safety.summary.split(". ");
+  const lede = `${figures} Cluster \`${name}\` as ${node} sees it: ${plural(nodes.length, "node")}, ` +
     `${plural(bucket.replicas, "replica")} of each key, ring epoch ${epoch}.`;
   const heads = ["Node", "State", "Address", "Version", "Up for", "Records, about", "On disk", "In flight", "Hints"];
   const levels = LEVELS.filter((level) => level in bucket.available);
   return [
-    masthead(headline(unreached), lede, choice("Bucket", "bucket", bucketNames(), bucket.name)),
+    masthead(`${verdict}. ${headline(unreached)}`, lede, choice("Bucket", "bucket", bucketNames(), bucket.name)),
     html("div", { class: levels.length > 4 ? "cards wide" : "cards" },
       levels.map((level) => health(level, bucket.available[level], partitions, unreached)),
     ),

@@ -26,7 +26,7 @@ use super::load::{self, Load};
 use super::problem::Problem;
 use super::request::{ApiRequest, LEVEL};
 use crate::cached::with_timeout;
-use crate::{RegionLink, region_links};
+use crate::{RegionLink, SafetyFields, region_links};
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct Cluster {
@@ -38,6 +38,7 @@ pub(super) struct Cluster {
     epoch: u64,
     faults_enabled: bool,
     partitions: u16,
+    safety: SafetyFields,
     buckets: Vec<BucketHealth>,
     nodes: Vec<Member>,
     /// For each pair of regions, in both directions.
@@ -186,6 +187,7 @@ impl Gateway {
             epoch: layout.epoch().0,
             faults_enabled: self.node.faults_enabled(),
             partitions: self.client.ring().partitions().count(),
+            safety: self.node.safety().into(),
             buckets: layout.buckets().values().map(health).collect(),
             nodes,
             region_links,

@@ -8,7 +8,7 @@
 //! Once a node is ready, it stays ready while other nodes restart: otherwise one node with a broken link would make all
 //! others unready. A node turns unready again when no peer that is up uses it, and while it replaces damaged copies.
 
-use quorate_protocol::membership::layout::{Layout, Placed};
+use quorate_protocol::membership::layout::{Layout, Placed, Safety};
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::{Access, BucketProperties, Defect, Options, Scope, ScopedLevel};
 use quorate_ring::NodeId;
@@ -91,6 +91,12 @@ impl<E: Env> Node<E> {
     pub fn is_in_minority(&self) -> bool {
         let others = self.layout().others(self.me());
         2 * (others.iter().filter(|it| self.is_up(**it)).count() + 1) <= others.len()
+    }
+
+    /// Returns how safe the keys of all buckets are through this node. A node that refuses requests reaches no copy.
+    pub fn safety(&self) -> Safety {
+        let serves = self.serves().is_ok();
+        self.layout().safety(|node| serves && self.is_up(node))
     }
 
     /// How many partitions of a bucket can be read and written at a level through this node.

@@ -47,6 +47,7 @@ mod rebuild;
 mod recover;
 mod region_risks;
 mod regions;
+mod safety;
 mod upgrade;
 
 pub use bucket_spec::BucketSpec;
@@ -60,6 +61,7 @@ pub use rebuild::{Rebuild, RebuildRefusal};
 pub use recover::{Loss, RECOVERY_JUMP_MIN};
 pub use region_risks::{Outage, RegionWarning};
 pub use regions::{RegionChange, RegionRefusal, Regions};
+pub use safety::{Health, Safety};
 pub use upgrade::UpgradeBlocker;
 
 /// A set of buckets whose keys are placed on the same nodes.

@@ -1,8 +1,8 @@
 //! The audit log: who has asked this node to change the cluster or to flush, in `audit.jsonl` of its data directory.
 //!
 //! **Promise.** An action is logged on the disk before it begins, and its outcome follows in a second line. If a line
-//! cannot be written, the action goes on all the same, because the action may be what frees the disk. Each line also
-//! goes to the node's log.
+//! cannot be written within [`WRITE_WITHIN`], the action goes on all the same, because the action may be what frees the
+//! disk. Such a line is counted. Each line also goes to the node's log.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -13,10 +13,12 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
 use quorate_node::reconfiguration::layout::Stage;
 use quorate_protocol::admission::users::Principal;
 use quorate_rpc::kv::Act;
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use crate::node::Server;
 
@@ -28,9 +30,17 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// How much of the file's end [`Audit::newest`] reads.
 const SHOWN_BYTES_MAX: u64 = 1 << 20;
 
-/// The audit log, which holds the path of its file. A node with a disk in memory has no such file.
+/// How long an action waits for its line.
+const WRITE_WITHIN: Duration = Duration::from_secs(5);
+
+/// The audit log.
 #[derive(Debug, Default)]
-pub(crate) struct Audit(Mutex<Option<PathBuf>>);
+pub(crate) struct Audit {
+    /// A node with a disk in memory has no file.
+    path: Option<PathBuf>,
+    /// Held during an append. So a file that hangs holds one thread, however many lines wait.
+    appending: Arc<Mutex<()>>,
+}
 
 /// The identity and address of a caller.
 #[derive(Debug)]
@@ -42,22 +52,27 @@ pub(crate) struct Asker {
 
 impl Audit {
     pub(crate) fn in_directory(directory: &Path) -> Self {
-        Self(Mutex::new(Some(directory.join(FILE))))
+        Self { path: Some(directory.join(FILE)), ..Self::default() }
     }
 
-    fn append(&self, act: &Act) -> io::Result<()> {
-        let Some(path) = &*self.0.lock() else { return Ok(()) };
-        if fs::metadata(path).is_ok_and(|file| file.len() >= FILE_BYTES_MAX) {
-            fs::rename(path, path.with_extension("jsonl.1"))?;
-        }
-        let mut file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
-        file.write_all((serde_json::to_string(act)? + "\n").as_bytes())?;
-        file.sync_data()
+    async fn append(&self, act: Act) -> io::Result<()> {
+        let Some(path) = self.path.clone() else { return Ok(()) };
+        let turn = Arc::clone(&self.appending).lock_owned().await;
+        spawn_blocking(move || {
+            let _turn = turn;
+            if fs::metadata(&path).is_ok_and(|file| file.len() >= FILE_BYTES_MAX) {
+                fs::rename(&path, path.with_extension("jsonl.1"))?;
+            }
+            let mut file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
+            file.write_all((serde_json::to_string(&act)? + "\n").as_bytes())?;
+            file.sync_data()
+        })
+        .await?
     }
 
     /// Returns the newest entries of the audit log. Blocks on the disk.
     pub(crate) fn newest(&self) -> io::Result<Vec<Act>> {
-        let Some(path) = self.0.lock().clone().filter(|path| path.exists()) else { return Ok(Vec::new()) };
+        let Some(path) = self.path.as_ref().filter(|path| path.exists()) else { return Ok(Vec::new()) };
         let (mut file, mut end) = (File::open(path)?, Vec::new());
         file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(SHOWN_BYTES_MAX)))?;
         file.read_to_end(&mut end)?;
@@ -89,7 +104,13 @@ impl Server {
 
 pub(crate) async fn write(server: Arc<Server>, act: Act) {
     tracing::info!(target: "audit", who = act.who, from = act.from, what = act.what, outcome = act.outcome, "audit");
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || server.audit.append(&act)).await {
-        tracing::warn!(%error, "the audit log could not be written");
-    }
+    // A task of its own writes the line even if the caller hangs up meanwhile.
+    let _ended_with_the_runtime = tokio::spawn(async move {
+        let appended = timeout(WRITE_WITHIN, server.audit.append(act)).await;
+        if let Err(error) = appended.unwrap_or_else(|late| Err(late.into())) {
+            server.metrics.monitor.audit_lines_dropped.inc();
+            tracing::warn!(%error, "the audit log could not be written");
+        }
+    })
+    .await;
 }

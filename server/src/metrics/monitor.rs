@@ -1,4 +1,4 @@
-//! The metrics of the slow log, of tracing and of reloads, and those of requests by bucket.
+//! The metrics of the slow log, of tracing, of reloads and of the audit log, and those of requests by bucket.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +26,7 @@ pub(crate) struct MonitorMetrics {
     pub(crate) spans_sent: Counter,
     pub(crate) spans_dropped: Counter,
     pub(crate) reload_refused: Gauge,
+    pub(crate) audit_lines_dropped: Counter,
     by_keyspace: RwLock<BTreeMap<(BucketId, &'static str), Series>>,
 }
 
@@ -72,6 +73,11 @@ impl MonitorMetrics {
             "reload_refused",
             "1 if the last reload has found an error in the configuration, with which the node would not start",
             self.reload_refused.clone(),
+        );
+        registry.register(
+            "audit_lines_dropped",
+            "Lines that the audit file has not taken, or not in time",
+            self.audit_lines_dropped.clone(),
         );
         registry.register("bucket_requests", "Requests by bucket; a transaction counts for one of its keys", requests);
         registry.register("bucket_request_duration_seconds", "Time of requests by bucket", times);

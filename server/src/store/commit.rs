@@ -161,6 +161,7 @@ fn wait_for_space(shared: &Shared, retry_after: Duration) -> bool {
 fn abort(error: &dyn std::error::Error) -> ! {
     let source = error.source().map(tracing::field::display);
     tracing::error!(%error, source, "aborting: the database refuses writes, and the last ones may not be durable");
+    crate::log::flush();
     std::process::abort()
 }
 
@@ -176,6 +177,7 @@ impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if thread::panicking() {
             tracing::error!("the committing thread panicked, the process aborts");
+            crate::log::flush();
             std::process::abort();
         }
     }

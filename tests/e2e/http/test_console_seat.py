@@ -88,6 +88,6 @@ def test_a_stopped_race_leaves_no_seat_behind(page, cluster):
 
 def test_a_killed_node_is_called_unreachable_and_not_down(page, cluster):
     with cluster.fault("kill n3", undo="restart n3"):
-        expect(page.locator("h1")).to_have_text("n1 cannot reach n3.")
+        expect(page.locator("h1")).to_have_text("All keys can be served at quorum. n1 cannot reach n3.")
         expect(page.get_by_role("row", name="does not answer")).to_contain_text("n1 cannot reach n3")
         assert not re.search(r"\bdown\b", page.inner_text("main"))

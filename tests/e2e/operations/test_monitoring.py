@@ -17,7 +17,7 @@ from probe import probing
 
 ROOT = Path(__file__).parents[3]
 # What Prometheus adds, and the words of its language that are not followed by a bracket.
-OF_PROMETHEUS = {"up", "job", "instance", "sum", "max", "count", "and", "or", "unless"}
+OF_PROMETHEUS = {"up", "job", "instance", "sum", "min", "max", "count", "and", "or", "unless"}
 
 
 def free_address():
@@ -70,7 +70,7 @@ def metrics(tmp_path_factory):
 
 def unknown(query, metrics):
     """The metrics, labels and label values of a query that the node does not have."""
-    names = set(re.findall(r"quorate_\w+", query))
+    names = set(re.findall(r"(?:quorate|process)_\w+", query))
     samples = [line for line in metrics.splitlines() if re.split("[{ ]", line)[0] in names]
     labels = {pair for line in samples for pair in re.findall(r'(\w+)="(.*?)"', line)}
     known = OF_PROMETHEUS | {re.split("[{ ]", line)[0] for line in samples} | {label for label, _ in labels}

@@ -31,22 +31,19 @@ pub(super) struct RebalanceFields {
 impl RebalanceFields {
     /// Asks the nodes, but not the `silent` ones, for their sizes. So far, `moved` partitions have moved in `in_ms`
     /// milliseconds.
-    pub(super) async fn ask(client: &Client, (moved, in_ms): (u64, u64), silent: &[NodeId]) -> Self {
-        let Ok((_, layout)) = layout::newest(client).await else { return Self::default() };
-        let left = layout::left(&layout) as u64;
+    pub(super) async fn ask(client: &Client, layout: &Layout, (moved, in_ms): (u64, u64), silent: &[NodeId]) -> Self {
+        let left = layout::left(layout) as u64;
         let asked = layout.members().keys().copied().filter(|node| left > 0 && !silent.contains(node));
         let ask = |node| async move { Some((node, client.move_progress_of(node).await.ok()??)) };
         let reports: BTreeMap<_, _> = join_all(asked.map(ask)).await.into_iter().flatten().collect();
-        let lacking = lacking(&layout, &reports);
+        let lacking = lacking(layout, &reports);
         let waits_for = lacking.keys().copied().find(|node| silent.contains(node));
         let by_partitions = (left * in_ms).checked_div(moved).map(|ms| ms.div_ceil(1_000));
         Self {
             partitions_moving: left,
             partitions_moved: moved,
             bytes_left: (left == 0 || !reports.is_empty()).then(|| lacking.values().sum()),
-            seconds_left: seconds_to_copy(&layout, &lacking, &reports)
-                .or(by_partitions)
-                .filter(|_| waits_for.is_none()),
+            seconds_left: seconds_to_copy(layout, &lacking, &reports).or(by_partitions).filter(|_| waits_for.is_none()),
             waits_for,
             paused: layout.is_paused(),
         }
