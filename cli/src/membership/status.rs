@@ -190,7 +190,7 @@ async fn show_health(
     let mut nodes = collect(client, &asked, answers, command.node.is_some(), NodeFields::from)?;
     let (safety, moves) = match layout::newest(client).await {
         Ok((_, layout)) => {
-            (safety::best(&layout, &statuses), RebalanceFields::ask(client, &layout, pace, &silent).await)
+            (safety::best(&layout, &statuses, &silent), RebalanceFields::ask(client, &layout, pace, &silent).await)
         }
         Err(_) => Default::default(),
     };

@@ -117,7 +117,7 @@ def test_a_cut_shows_on_every_page_and_the_levels_differ(page):
     click(page, "Overview", "link")
     expect(page.locator("#health-all")).to_contain_text("0 of 256 partitions: n1 cannot reach n3")
     expect(page.locator("#health-quorum")).to_contain_text("All 256 partitions")
-    expect(page.locator(".lede")).to_contain_text("256 of 256 partitions lack a copy, and one more failure")
+    expect(page.locator(".lede")).to_contain_text("256 of 256 partitions lack a copy, and the cluster has no node")
     expect(page.get_by_role("row", name="linearizable")).to_contain_text("≤")
     check_looks(page)
 

@@ -8,6 +8,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 from pathlib import Path
 
@@ -170,6 +171,14 @@ def test_each_alert_fires_at_its_fault_and_status_tells_an_outage(tmp_path, size
         assert changed, f"no series for {pattern}"
         cases.append((f"{alert} by {pattern}", healthy | changed, [alert]))
     check(tmp_path, cases)
+
+
+def test_status_does_not_count_a_paused_node_that_its_peers_have_not_missed_yet(tmp_path):
+    with cluster(tmp_path, 3) as nodes:
+        nodes.processes[3].send_signal(signal.SIGSTOP)
+        command = [os.environ["QUORATE"], "status", "--fail-on", "degraded"]
+        ran = subprocess.run(command, env=nodes.environment(node=1), capture_output=True, text=True)
+        assert ran.returncode == 6 and "32 of 32 partitions lack a copy" in ran.stdout, ran.stdout + ran.stderr
 
 
 def test_every_alert_has_a_fault():

@@ -1,7 +1,7 @@
 //! The first line of `quorate status`: whether all keys can be served.
 //!
-//! The figures come from what the nodes reach, and not from what this command reaches. A firewall in front of the
-//! operator is no outage, and a cut between two nodes is invisible from outside.
+//! A copy counts only if both the nodes and this command reach it. A cut between two nodes is invisible from outside,
+//! and the nodes take seconds to notice that a peer stands still.
 
 use std::cmp::Reverse;
 
@@ -31,11 +31,12 @@ impl FailOn {
 }
 
 /// Returns the safety through the node that can serve the most, since a client turns to another node when one refuses.
-pub(super) fn best(layout: &Layout, statuses: &[Status]) -> Option<Safety> {
+/// The `silent` nodes were asked, and have not answered.
+pub(super) fn best(layout: &Layout, statuses: &[Status], silent: &[NodeId]) -> Option<Safety> {
     let refuses = |node: NodeId| statuses.iter().any(|status| status.node == node && status.refusal.is_some());
     let through = |status: &Status| {
         let reaches = |node| node == status.node || status.peers.iter().any(|peer| peer.node == node && peer.up);
-        layout.safety(|node| status.refusal.is_none() && reaches(node) && !refuses(node))
+        layout.safety(|node| status.refusal.is_none() && reaches(node) && !refuses(node) && !silent.contains(&node))
     };
     statuses.iter().map(through).min_by_key(|it| (it.unavailable, it.under_replicated, Reverse(it.failures_tolerated)))
 }

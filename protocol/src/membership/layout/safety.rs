@@ -115,9 +115,9 @@ impl fmt::Display for Safety {
             }
         }
         match failures_tolerated {
-            0 => write!(f, ", and one more failure may cost a majority."),
-            1 => write!(f, ", and any 1 more node may fail."),
-            nodes => write!(f, ", and any {nodes} more nodes may fail."),
+            0 => write!(f, ", and the cluster has no node to spare."),
+            1 => write!(f, ", and the cluster can lose any one node."),
+            nodes => write!(f, ", and the cluster can lose any {nodes} nodes."),
         }
     }
 }
@@ -152,10 +152,10 @@ mod tests {
     fn three_nodes_lose_a_copy_and_then_their_majority() {
         let said = |down| without(&layout(3, &[3]), down).to_string();
         let served = "All keys can be served at quorum.";
-        assert_eq!(said(&[]), format!("{served} No partition lacks a copy, and any 1 more node may fail."));
+        assert_eq!(said(&[]), format!("{served} No partition lacks a copy, and the cluster can lose any one node."));
         assert_eq!(
             said(&[3]),
-            format!("{served} 16 of 16 partitions lack a copy, and one more failure may cost a majority.")
+            format!("{served} 16 of 16 partitions lack a copy, and the cluster has no node to spare.")
         );
         assert_eq!(
             said(&[2, 3]),
