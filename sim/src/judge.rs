@@ -153,7 +153,7 @@ pub(crate) fn judge(options: &Options, recorder: &mut Recorder, quiet: Nanos) ->
     });
     let recorder = &*recorder;
     let history = &recorder.history;
-    let findings = promises::judge(history, &facts).into_iter().flat_map(|judged| judged.violations);
+    let findings = broken_promises(recorder, &facts).into_iter();
     let mut judged = chain::judge(recorder);
     judged.violations.extend(findings.chain(collections(options, recorder)).map(|finding| told(history, finding)));
     judged.violations.extend(counters(options, recorder));
@@ -162,6 +162,26 @@ pub(crate) fn judge(options: &Options, recorder: &mut Recorder, quiet: Nanos) ->
     judged.violations.extend(chain::unseen(recorder, &facts));
     judged.violations.extend(chain::not_in_session(recorder));
     Judged { facts, ..judged }
+}
+
+/// Returns the broken promises of the levels.
+///
+/// Which levels overlap depends on the number of copies: a read at `quorum` sees a write at `one` with two copies, but
+/// not with three. So once an operator has added a copy, a promise is broken only if it is broken with both numbers.
+fn broken_promises(recorder: &Recorder, facts: &Facts) -> Vec<finding::Violation> {
+    let history = &recorder.history;
+    let by = |facts| Vec::from_iter(promises::judge(history, facts).into_iter().flat_map(|judged| judged.violations));
+    let mut findings = by(facts);
+    if let Some(added) = recorder.copy_added.filter(|_| !findings.is_empty()) {
+        let one_more = Facts { replicas: facts.replicas.map(|replicas| replicas + 1), ..facts.clone() };
+        let with_one_more = by(&one_more);
+        let is_earlier = |index: &usize| history.operations[*index].end.unwrap_or(0) < recorder.nanos(added);
+        findings.retain(|finding| {
+            finding.operations.iter().all(is_earlier)
+                || with_one_more.iter().any(|other| (other.kind, other.key) == (finding.kind, finding.key))
+        });
+    }
+    findings
 }
 
 /// Keys whose weak writes are acknowledged before they are synced.

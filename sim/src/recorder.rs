@@ -56,6 +56,8 @@ pub(crate) struct Recorder {
     pub(crate) repeated: BTreeSet<Index>,
     /// The tick at which each node began to act by a finalised upgrade.
     pub(crate) upgraded: BTreeMap<NodeId, Tick>,
+    /// The first tick at which an operator asked for one more copy of each key.
+    pub(crate) copy_added: Option<Tick>,
     /// Retries of blind writes whose earlier attempts no majority remembered.
     pub(crate) unsure: BTreeSet<Index>,
     /// A change that has ended as unknown, and one that the same client has begun afterwards.

@@ -32,6 +32,9 @@ impl World {
     pub(super) fn operate(&mut self, asked: NodeId, random: &mut Random) {
         let change = self.some_change(self.nodes[&asked].layout(), random);
         self.trace.say(self.now, format_args!("{asked} is asked for {change:?}"));
+        if matches!(&change, LayoutChange::SetBucket(bucket) if bucket.replicas > self.options.replicas) {
+            self.recorder.copy_added.get_or_insert(self.now);
+        }
         self.with_node(asked, |node, _| node.change_layout(change));
     }
 
