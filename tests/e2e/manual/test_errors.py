@@ -11,6 +11,7 @@ ERRORS = {
     "cli/src/admission/user.rs": "UserError",
     "cli/src/backup.rs": "BackupError",
     "cli/src/server.rs": "SetUpError",
+    "cli/src/server/logging.rs": "NoFilter",
     "client/src/transaction/outcome.rs": "TransactionError",
     "client/src/admin/error.rs": "BucketProblem",
     "client/src/error.rs": "Error ConnectError SeedError",
