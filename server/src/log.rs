@@ -1,6 +1,6 @@
 //! The log queue: one thread writes the log to stderr, so that a reader who stops reading stops no node.
 //!
-//! **Promise.** [`write`] never waits for stderr. Lines come out whole and in order. Lines beyond [`BYTES_MAX`] are
+//! **Promise.** [`write()`] never waits for stderr. Lines come out whole and in order. Lines beyond [`BYTES_MAX`] are
 //! dropped and counted, and the log says how many once its reader is back.
 //!
 //! A process has one stderr, and so one queue. Call [`flush`] before the process ends, or the last lines are lost.
