@@ -72,7 +72,7 @@ pub(crate) struct Server {
     pub(crate) faults_enabled: bool,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) started: Instant,
-    /// The same time, in seconds since 1970.
+    /// When the node started, in seconds since 1970.
     pub(crate) started_s: u64,
     /// Serialises requests for the status and the metrics.
     pub(crate) inspections: Inspections,

@@ -21,8 +21,9 @@ use crate::options::Traffic;
 const KEY: Key = Key(0);
 const DEADLINE_MICROS: u64 = 3_000_000;
 
-/// A wait that is longer than a node needs until its traces are complete, in microseconds.
-const WARM_UP_MICROS: u64 = 32_000_000;
+/// A wait that is longer than a node needs until its traces are complete, in microseconds. That takes two windows if
+/// the node was behind the ring epoch when the first window began.
+const WARM_UP_MICROS: u64 = 62_000_000;
 
 /// A wait that is long enough for a key to move, in microseconds.
 const MOVE_MICROS: u64 = 10_000_000;
