@@ -286,6 +286,8 @@ defects! {
         "A node that restarts alone draws key epochs from the counter on its disk."
     ProvisionalEpochContinued "provisional-epoch-continued"
         "After a crash, a node continues a key epoch that it drew while it was alone."
+    ProvisionalRevives "provisional-revives"
+        "A node that restarts alone shows a session versions of key epochs that the session has not seen."
     // Disk, clock and memory of a node.
     DotReusedAfterDiskLoss "dot-reused-after-disk-loss"
         "Peers accept a node that lost its disk, and it gives out its dots from the start again."

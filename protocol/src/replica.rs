@@ -41,7 +41,7 @@ use crate::paxos::acceptor::BallotUsedTwice;
 use crate::paxos::message::{PaxosReply, PaxosRequest};
 use crate::quorum::announce::{Announcement, Recalled};
 use crate::replica::record::{KeyRecord, PartitionRecord, Role, WriteMode};
-use crate::version::context::{Actor, DOT_BYTES};
+use crate::version::context::{Actor, Context, DOT_BYTES};
 use crate::version::siblings::Siblings;
 
 /// A request from a coordinator to a replica, about one key.
@@ -83,20 +83,26 @@ pub enum ReplicaRequest {
         /// The [digest](Siblings::digest) of what the coordinator's own replica has answered.
         digest: Option<u64>,
     },
+    /// The weak `Read` on behalf of a session that has seen the key before. A [provisional](crate::membership::identity)
+    /// node may refuse it. Since cluster version 21.
+    SessionRead {
+        /// The context that the session has seen. It is empty if the session found no record of the key.
+        seen: Context,
+    },
 }
 
 impl ReplicaRequest {
     /// Whether the request is a read or write that counts toward no strict level.
     #[must_use]
     pub fn is_weak(&self) -> bool {
-        matches!(self, Self::Read { strict: None } | Self::Replicate { strict: None, .. })
+        matches!(self, Self::Read { strict: None } | Self::SessionRead { .. } | Self::Replicate { strict: None, .. })
     }
 
     /// Whether the request changes a record.
     #[must_use]
     pub fn is_mutation(&self) -> bool {
         match self {
-            Self::Read { .. } | Self::QuorumRead { .. } | Self::Announce { .. } => false,
+            Self::Read { .. } | Self::QuorumRead { .. } | Self::SessionRead { .. } | Self::Announce { .. } => false,
             Self::Replicate { .. } => true,
             Self::Paxos { request, .. } => request.is_mutation(),
         }
@@ -106,7 +112,7 @@ impl ReplicaRequest {
     #[must_use]
     pub fn is_slow(&self) -> bool {
         match self {
-            Self::Read { .. } | Self::QuorumRead { .. } | Self::Announce { .. } => false,
+            Self::Read { .. } | Self::QuorumRead { .. } | Self::SessionRead { .. } | Self::Announce { .. } => false,
             Self::Replicate { .. } => true,
             Self::Paxos { request, .. } => matches!(request, PaxosRequest::Accept { .. }),
         }
@@ -117,6 +123,7 @@ impl ReplicaRequest {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Read { .. } | Self::QuorumRead { .. } => 0,
+            Self::SessionRead { seen } => seen.bytes(),
             Self::Announce { write, .. } => write.context.bytes() + 3 * DOT_BYTES,
             Self::Replicate { delta, .. } => delta.bytes(),
             Self::Paxos { request, .. } => request.bytes(),
@@ -126,7 +133,7 @@ impl ReplicaRequest {
     /// Whether the answer to this request says what the replica holds, or that the replica holds nothing.
     fn reads_state(&self) -> bool {
         match self {
-            Self::Read { .. } | Self::QuorumRead { .. } | Self::Announce { .. } => true,
+            Self::Read { .. } | Self::QuorumRead { .. } | Self::SessionRead { .. } | Self::Announce { .. } => true,
             Self::Paxos { request, .. } => matches!(request, PaxosRequest::Read { .. } | PaxosRequest::Prepare { .. }),
             Self::Replicate { .. } => false,
         }
@@ -135,7 +142,7 @@ impl ReplicaRequest {
     fn strict(&self) -> Option<RingEpoch> {
         match self {
             Self::Read { strict } | Self::Replicate { strict, .. } => *strict,
-            Self::Paxos { request: PaxosRequest::Learn { .. }, .. } => None,
+            Self::SessionRead { .. } | Self::Paxos { request: PaxosRequest::Learn { .. }, .. } => None,
             Self::Paxos { epoch, .. } | Self::Announce { epoch, .. } | Self::QuorumRead { epoch, .. } => Some(*epoch),
         }
     }
@@ -144,7 +151,7 @@ impl ReplicaRequest {
 impl fmt::Display for ReplicaRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Read { .. } | Self::QuorumRead { .. } => f.write_str("Read"),
+            Self::Read { .. } | Self::QuorumRead { .. } | Self::SessionRead { .. } => f.write_str("Read"),
             Self::Announce { write, .. } => write!(f, "Announce {}", write.dot),
             Self::Replicate { delta, .. } => write!(f, "Replicate {}", delta.context()),
             Self::Paxos { request, .. } => write!(f, "{request}"),
@@ -337,7 +344,7 @@ pub fn apply(
         ReplicaRequest::QuorumRead { digest: digest @ Some(_), .. } if record.eventual.digest() == *digest => {
             ReplicaReply::Same
         }
-        ReplicaRequest::Read { .. } | ReplicaRequest::QuorumRead { .. } => {
+        ReplicaRequest::Read { .. } | ReplicaRequest::QuorumRead { .. } | ReplicaRequest::SessionRead { .. } => {
             ReplicaReply::State { siblings: record.eventual.clone() }
         }
         ReplicaRequest::Announce { write, .. } => {
@@ -398,7 +405,7 @@ fn guard(
         Role::Home => Ok(()),
         Role::Refilling if request.reads_state() && !options.has(Defect::RefillingAnswers) => Err(Refusal::Damaged),
         Role::Refilling => Ok(()),
-        Role::Leaving if matches!(request, ReplicaRequest::Read { strict: None }) => Ok(()),
+        Role::Leaving if request.is_weak() && request.reads_state() => Ok(()),
         Role::Leaving | Role::Stranger => Err(Refusal::Stranger),
     }
 }

@@ -145,12 +145,12 @@ enum Machine {
 }
 
 impl Machine {
-    /// Returns the context that the session of a read has seen. Other operations return an empty context.
-    fn seen(&self) -> Context {
+    /// Returns the context that the session of a read has seen.
+    fn seen(&self) -> Option<Context> {
         match self {
-            Self::Read(read, ..) => read.seen().clone(),
+            Self::Read(read, ..) => read.seen().cloned(),
             Self::Linearizable(_, Some(read)) => read.seen.clone(),
-            Self::Linearizable(..) | Self::Write(..) | Self::Propose(..) => Context::empty(),
+            Self::Linearizable(..) | Self::Write(..) | Self::Propose(..) => None,
         }
     }
 
@@ -176,7 +176,7 @@ enum Waiter {
 struct PendingRead {
     reader: Reader,
     /// The context that the reader's session has seen.
-    seen: Context,
+    seen: Option<Context>,
     began: Tick,
     rounds: u8,
 }
@@ -198,7 +198,7 @@ impl<E: Env> Coordinator<E> {
         caller: Caller,
         origin: Origin<'_>,
     ) {
-        if let Operation::Read { seen } = &mut request.operation
+        if let Operation::Read { seen: Some(seen) } = &mut request.operation
             && !seen.is_empty()
         {
             // No replica can show a purged version, so the read must not wait for one.
@@ -534,7 +534,8 @@ impl<E: Env> Coordinator<E> {
             Waiter::Change(caller) => effects.answer(caller, answer.map(Response::Decided)),
             Waiter::Read(read) => match answer.map(|done| *done) {
                 Ok(Done { state, receipt, .. }) => {
-                    let is_behind = is_behind_session(state.siblings.context(), &read.seen, effects.node.options());
+                    let is_behind =
+                        is_behind_session(state.siblings.context(), read.seen.as_ref(), effects.node.options());
                     if is_behind && read.rounds + 1 < ROUNDS_MAX {
                         return Some(PendingRead { rounds: read.rounds + 1, ..*read });
                     }

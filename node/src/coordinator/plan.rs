@@ -44,7 +44,7 @@ pub(super) fn plan(
 ) -> Result<Plan, Failure> {
     match &request.operation {
         Operation::Change { .. } | Operation::Own(_) => unreachable!("a change goes to its key's proposer"),
-        Operation::Read { seen } => read(node, request, location, seen, now),
+        Operation::Read { seen } => read(node, request, location, seen.as_ref(), now),
         Operation::Write { .. } | Operation::Edit { .. } => write(node, request, location, origin, now),
     }
 }
@@ -53,7 +53,7 @@ fn read(
     node: &Node<impl Env>,
     request: &Request<Key>,
     location: &Location,
-    seen: &Context,
+    seen: Option<&Context>,
     now: Tick,
 ) -> Result<Plan, Failure> {
     let (me, options, epoch, timing) = (node.me(), node.options(), location.partition.epoch, &node.settings.timing);
@@ -77,7 +77,7 @@ fn read(
         quorum,
         preferred,
         down: node.down(&location.homes),
-        seen: seen.clone(),
+        seen: seen.cloned(),
         repair_behind: !is_linearizable && spares_some && node.env.chance(node.settings.read_repair_chance),
         hedge_after_micros: timing.hedge_after + to_quorum,
         resend_micros: timing.resend_after + 2 * node.farthest(&location.homes),

@@ -37,8 +37,8 @@ pub struct Request<K> {
 pub enum Operation {
     /// Reads the key. The answer covers the context `seen`.
     Read {
-        /// The context that the reader's session has seen.
-        seen: Context,
+        /// The context that the reader's session has seen, if that session has seen the key.
+        seen: Option<Context>,
     },
     /// Put or delete below linearizable.
     Write {
@@ -84,7 +84,7 @@ pub enum Operation {
 impl<K> Request<K> {
     /// Reads the key's newest chosen state, and resolves any undecided one.
     pub fn linearizable_read(key: K, deadline: Tick) -> Self {
-        Self { key, level: Level::Linearizable.into(), deadline, operation: Operation::Read { seen: Context::empty() } }
+        Self { key, level: Level::Linearizable.into(), deadline, operation: Operation::Read { seen: None } }
     }
 
     /// Ends a deleted key's Paxos register, see [`to_end`](quorate_anti_entropy::tombstones::to_end).

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::paxos::operation::Done;
 use quorate_protocol::paxos::proposer::Proposer;
-use quorate_protocol::{Context, Level, Siblings, Tick};
+use quorate_protocol::{Level, Siblings, Tick};
 
 use super::effects::{Caller, Effects};
 use super::plan::{Plan, plan};
@@ -69,7 +69,7 @@ impl<E: Env> Coordinator<E> {
             unreachable!("any key can be read at linearizable")
         };
         let began = effects.now;
-        let read = PendingRead { reader: Reader::Operation(task.id.number), seen: Context::empty(), began, rounds: 0 };
+        let read = PendingRead { reader: Reader::Operation(task.id.number), seen: None, began, rounds: 0 };
         let machine = Machine::Linearizable(machine, Some(read));
         self.start(effects, request.key, (task.location.clone(), Level::Linearizable.into(), deadline), machine);
     }

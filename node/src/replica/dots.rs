@@ -39,7 +39,7 @@ impl ProvisionalEpochs {
         Self { first, next: first.0.into() }
     }
 
-    fn has_drawn(&self, epoch: KeyEpoch) -> bool {
+    pub(super) fn has_drawn(&self, epoch: KeyEpoch) -> bool {
         (self.first.0..self.next.load(Ordering::Relaxed)).contains(&epoch.0)
     }
 

@@ -31,7 +31,7 @@ use quorate_protocol::paxos::{Ballot, Past, PaxosReply, PaxosRequest, PaxosState
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, apply};
-use quorate_protocol::{Actor, Defect, KeyRecord, Options, ProtocolVersion, Siblings, Tick};
+use quorate_protocol::{Actor, Context, Defect, KeyRecord, Options, ProtocolVersion, Siblings, Tick};
 
 use self::acknowledgement::waits;
 use crate::env::Event;
@@ -142,6 +142,9 @@ pub(crate) fn serve_with(
             }
         }
         ReplicaRequest::Replicate { delta, .. } if !is_hint => node.announcements.note_stored(key, delta, now),
+        ReplicaRequest::SessionRead { seen } if may_revive(node, seen, &served.reply) => {
+            served.reply = ReplicaReply::Refused(Refusal::NotVouched);
+        }
         _ => {}
     }
     if ahead_bytes > Shape::of(terms.options).context_bytes {
@@ -156,6 +159,19 @@ pub(crate) fn serve_with(
         node.client_load.note();
     }
     served
+}
+
+/// Whether a reply may show a session versions that were deleted before the session's last read.
+///
+/// The disk of a provisional node may be an old snapshot. A purge leaves nothing of a key's epochs in the session's
+/// context, so the context cannot show that the snapshot is behind. A key epoch is safe if the session has seen a dot
+/// of that epoch, or if this process has drawn the epoch.
+fn may_revive(node: &Node<impl Env>, seen: &Context, reply: &ReplicaReply) -> bool {
+    let ReplicaReply::State { siblings } = reply else { return false };
+    let is_new = |actor: Actor| matches!(actor, Actor::Node { node: by, epoch } if by == node.me() && node.provisional_epochs.has_drawn(epoch));
+    node.identity.is_provisional()
+        && !node.options().has(Defect::ProvisionalRevives)
+        && siblings.context().each_actor().any(|actor| seen.highest(actor) == 0 && !is_new(actor))
 }
 
 /// The state of a Paxos request must be one that can be stored.
@@ -229,7 +245,7 @@ impl Records {
         let is_paxos = matches!(request, ReplicaRequest::Paxos { .. });
         let terms = if is_paxos { &terms.with(store.purged().past()) } else { terms };
         let served = match request {
-            ReplicaRequest::Read { .. } | ReplicaRequest::QuorumRead { .. } => {
+            ReplicaRequest::Read { .. } | ReplicaRequest::QuorumRead { .. } | ReplicaRequest::SessionRead { .. } => {
                 self.serve_read(store, key, request, terms, notes)
             }
             // No client is shown this reply, and a write may cover what a crash takes back. So the reply waits for no
@@ -371,6 +387,7 @@ pub(crate) fn brought(request: &ReplicaRequest) -> Option<&Siblings> {
         }
         ReplicaRequest::Read { .. }
         | ReplicaRequest::QuorumRead { .. }
+        | ReplicaRequest::SessionRead { .. }
         | ReplicaRequest::Announce { .. }
         | ReplicaRequest::Paxos { .. } => None,
     }

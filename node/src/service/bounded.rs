@@ -23,7 +23,7 @@ use crate::{Env, Node};
 /// local replica can give it.
 pub(super) async fn read(
     node: &Node<impl Env>,
-    (key, seen): (&Key, &Context),
+    (key, seen): (&Key, Option<&Context>),
     bound: StalenessBound,
     (begun, deadline): (Tick, Tick),
 ) -> (Staleness, Option<ReadAnswer>) {

@@ -108,14 +108,14 @@ pub(super) async fn find(node: &Node<impl Env>, request: ReadRequest) -> Result<
     let (begun, permit) = (node.now(), admit_weak(node)?);
     let key = locate(node, request.bucket, &request.key)?;
     let hides = request.shows_newest && key.bucket().show_newest;
-    let seen = request.seen.as_ref().map_or(Ok(Context::empty()), |sealed| open(node, &key, sealed))?;
+    let seen = request.seen.as_ref().map(|sealed| open(node, &key, sealed)).transpose()?;
     let level = request.level.unwrap_or_else(|| node.placement.default_level(key.bucket()));
     let deadline = deadline(node, begun, request.micros_left);
     let (mut permit, _counted) = (permit.with_memory(node, 0)?, node.memory.large_requests.reading());
     let mut staleness = None;
     let answer = 'answer: {
         if let Some(bound) = level.scope().bound() {
-            let (how, local) = Box::pin(bounded::read(node, (&key, &seen), bound, (begun, deadline))).await;
+            let (how, local) = Box::pin(bounded::read(node, (&key, seen.as_ref()), bound, (begun, deadline))).await;
             node.env.observe(Event::Bounded(*staleness.insert(how)));
             if let Some(answer) = local {
                 break 'answer Ok(Response::Read(answer));
@@ -142,6 +142,7 @@ pub(super) async fn find(node: &Node<impl Env>, request: ReadRequest) -> Result<
     node.env.observe(Event::Answered(Op::Get, level, begun, Ending::Ok, &detail));
     let is_hidden = hides && siblings.is_hidden();
     let siblings = if is_hidden { siblings.without_hidden() } else { siblings };
+    let seen = seen.unwrap_or_else(Context::empty);
     Ok(Version { key, siblings, deadline, level, begun, seen, is_hidden, token, receipt, staleness })
 }
 
@@ -153,7 +154,7 @@ pub(super) async fn at_quorum(
     deadline: Tick,
 ) -> Result<ReadReply, Failure> {
     let (level, begun) = (Level::Quorum.into(), node.now());
-    let request = Request { key: key.clone(), level, deadline, operation: Operation::Read { seen } };
+    let request = Request { key: key.clone(), level, deadline, operation: Operation::Read { seen: Some(seen) } };
     let Response::Read(answer) = coordinator::run(node, request, Permit::default()).await? else {
         unreachable!("a quorum read finds siblings")
     };

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_protocol::api::failure::{Failure, Reason, ReplicaStatus};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{BucketId, Context, Level, ProtocolVersion, ScopedLevel, Tick};
+use quorate_protocol::{BucketId, Level, ProtocolVersion, ScopedLevel, Tick};
 use quorate_ring::NodeId;
 
 use crate::coordinator::request::{Operation, Request};
@@ -159,7 +159,7 @@ async fn carry_out(
             ScanInput::Held(question, Box::pin(ask(node, to, request, deadline)).await)
         }
         ScanEffect::Read(key) => {
-            let operation = Operation::Read { seen: Context::empty() };
+            let operation = Operation::Read { seen: None };
             let read = Request { key: node.locate(request.bucket, &key), level, deadline, operation };
             let mut found = coordinator::run_own(node, read).await.map(Found::by);
             if let Ok(unsettled) = found.clone()

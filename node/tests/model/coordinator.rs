@@ -129,7 +129,7 @@ impl Move<'_> {
             quorum: ReadQuorum::of(level, placed.homes.clone(), epoch, options).expect("a level of reads"),
             preferred: preferred(&placed.homes, node(me)),
             down: nobody(),
-            seen: Context::empty(),
+            seen: None,
             repair_behind: false,
             hedge_after_micros: 10_000,
             resend_micros: 20_000,

@@ -45,6 +45,7 @@ pub(crate) fn strict_epoch(request: &ReplicaRequest) -> Option<RingEpoch> {
         ReplicaRequest::QuorumRead { epoch, .. } => Some(*epoch),
         ReplicaRequest::Read { strict } | ReplicaRequest::Replicate { strict, .. } => *strict,
         ReplicaRequest::Paxos { epoch, .. } => Some(*epoch),
+        ReplicaRequest::SessionRead { .. } => None,
     }
 }
 

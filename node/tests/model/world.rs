@@ -524,6 +524,7 @@ impl World {
             ReplicaRequest::Announce { .. } => unreachable!("no write of this model is announced"),
             ReplicaRequest::Read { .. }
             | ReplicaRequest::QuorumRead { .. }
+            | ReplicaRequest::SessionRead { .. }
             | ReplicaRequest::Paxos { request: PaxosRequest::Read { .. }, .. } => true,
             ReplicaRequest::Replicate { delta, .. } => !record.eventual.clone().merge(delta),
             ReplicaRequest::Paxos { request: PaxosRequest::Prepare { ballot, .. }, .. } => {

@@ -14,7 +14,8 @@
 //!     directory and refuses another;
 //!   - of one that was *moved*, as every file-by-file copy was: all others. One peer may remember more than the rest.
 //! - *Upon too few answers then*, with a directory that served before: be *provisional*. Serve the weak levels, which
-//!   need only unique dots, and draw those from [random key epochs](crate::KeyEpoch::provisional).
+//!   need only unique dots, and draw those from [random key epochs](crate::KeyEpoch::provisional). Show a session
+//!   only the key epochs that it has seen, and those random ones.
 //! - *Upon a change of members*: ask the new ones. Stop waiting for those that left or were given up as lost.
 //! - *Upon a refusal by one peer*: serve nothing, also later, unless that same peer takes it back.
 //!

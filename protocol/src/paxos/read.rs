@@ -296,7 +296,7 @@ impl LinearizableRead {
             out.sometimes(Mark::ChainReadDirty);
             return self.finish(Found::Round, out);
         }
-        if is_behind_session(context, &self.plan.seen, self.plan.options) {
+        if is_behind_session(context, self.plan.seen.as_ref(), self.plan.options) {
             return self.ask_for_more(out);
         }
         let mut holders = self.plan.quorum.tally(self.plan.options);

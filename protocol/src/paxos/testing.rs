@@ -186,7 +186,7 @@ impl Cluster {
             preferred: after.into_iter().chain(before).collect(),
             quorum: ReadQuorum::of(Level::Linearizable, homes.clone(), EPOCH, options).expect("a read level"),
             down: BTreeSet::new(),
-            seen: Context::empty(),
+            seen: None,
             repair_behind: false,
             hedge_after_micros: 10_000,
             resend_micros: 20_000,

@@ -61,8 +61,9 @@ pub struct ReadPlan {
     pub preferred: Vec<NodeId>,
     /// Replicas known to be unreachable.
     pub down: BTreeSet<NodeId>,
-    /// The context that the session has seen of the key. The answer covers that context.
-    pub seen: Context,
+    /// The context that the session has seen of the key. The answer covers that context. `None` without a session, or
+    /// if the key is new to the session.
+    pub seen: Option<Context>,
     /// Ask the replicas that the level does not need, too, after the answer.
     pub repair_behind: bool,
     /// How long to wait for a replica before asking a further one, in microseconds.
@@ -132,8 +133,8 @@ impl Read {
 
     /// Returns the context that the read's session has seen.
     #[must_use]
-    pub fn seen(&self) -> &Context {
-        &self.plan.seen
+    pub fn seen(&self) -> Option<&Context> {
+        self.plan.seen.as_ref()
     }
 
     /// Whether a further reply would enter the read's answer, and so must not lack a chosen state. A local read may
@@ -240,11 +241,14 @@ impl Read {
     }
 
     fn request(&self) -> ReplicaRequest {
-        match self.plan.quorum.strict_epoch() {
-            Some(epoch) if self.plan.version >= ProtocolVersion::V20 => {
+        match (self.plan.quorum.strict_epoch(), self.seen()) {
+            (Some(epoch), _) if self.plan.version >= ProtocolVersion::V20 => {
                 ReplicaRequest::QuorumRead { epoch, resolves: !self.is_local(), digest: None }
             }
-            strict => ReplicaRequest::Read { strict },
+            (None, Some(seen)) if self.plan.version >= ProtocolVersion::V21 => {
+                ReplicaRequest::SessionRead { seen: seen.clone() }
+            }
+            (strict, _) => ReplicaRequest::Read { strict },
         }
     }
 
@@ -301,7 +305,7 @@ impl Read {
             }
             Progress::Met => {}
         }
-        let is_behind = |found: &Siblings| is_behind_session(found.context(), &self.plan.seen, self.plan.options);
+        let is_behind = |found: &Siblings| is_behind_session(found.context(), self.seen(), self.plan.options);
         if let Some(agreed) = self.agreed().filter(|it| !is_behind(it)) {
             return self.succeed(now, agreed.clone(), 1, out);
         }
@@ -478,8 +482,8 @@ fn small(count: usize) -> u8 {
 
 /// Whether a read has `found` less than its session has `seen`, and so must not answer yet.
 #[must_use]
-pub fn is_behind_session(found: &Context, seen: &Context, options: Options) -> bool {
-    !found.includes(seen) && !options.has(Defect::SessionNotAwaited)
+pub fn is_behind_session(found: &Context, seen: Option<&Context>, options: Options) -> bool {
+    seen.is_some_and(|seen| !found.includes(seen)) && !options.has(Defect::SessionNotAwaited)
 }
 
 #[cfg(test)]

@@ -209,7 +209,7 @@ impl Replicas {
             preferred: first.chain(rest).collect(),
             quorum: ReadQuorum::of(level, homes.clone(), EPOCH, self.options).expect("a read level"),
             down: BTreeSet::new(),
-            seen: Context::empty(),
+            seen: None,
             repair_behind: false,
             hedge_after_micros: 10_000,
             resend_micros: 20_000,

@@ -7,7 +7,7 @@ use quorate_protocol::membership::incarnation::{IncarnationId, Position, Sightin
 use quorate_protocol::membership::layout::LayoutChange;
 use quorate_protocol::paxos::{Change, Function};
 use quorate_protocol::quorum::announce::Recalled;
-use quorate_protocol::replica::ReplicaReply;
+use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::transaction::votes::{Stage, Update};
 use quorate_protocol::{Body, BucketId, ProtocolVersion, Siblings};
 use quorate_ring::PartitionId;
@@ -57,4 +57,5 @@ fn messages(lines: &mut String) {
     line(lines, "held", &TaskResponse::Holds(true));
     let reply = ReplicaReply::State { siblings: Siblings::empty() }.recalling(Recalled::default(), Some(300));
     line(lines, "recalled with traces", &reply);
+    line(lines, "read of a session", &ReplicaRequest::SessionRead { seen: [super::dot()].into_iter().collect() });
 }

@@ -33,6 +33,7 @@ impl Observer for Handle {
                     request,
                     ReplicaRequest::Read { .. }
                         | ReplicaRequest::QuorumRead { .. }
+                        | ReplicaRequest::SessionRead { .. }
                         | ReplicaRequest::Announce { .. }
                         | ReplicaRequest::Paxos { request: PaxosRequest::Read { .. }, .. }
                 );

@@ -34,6 +34,9 @@ impl Node {
             Payload::Replica {
                 request: ReplicaRequest::Announce { .. } | ReplicaRequest::QuorumRead { .. }, ..
             } => self.binary() < ProtocolVersion::V20,
+            Payload::Replica { request: ReplicaRequest::SessionRead { .. }, .. } => {
+                self.binary() < ProtocolVersion::V21
+            }
             _ => false,
         };
         if is_too_new && sender.remembers == Some(self.identity().run) && sender.knows_binary == self.binary() {

@@ -23,7 +23,7 @@ macro_rules! told {
 }
 
 /// All planted bugs that have a script.
-pub const BUG_SCRIPTS: [BugScript; 49] = [
+pub const BUG_SCRIPTS: [BugScript; 50] = [
     told!(OldRoundJoined, "linearizable/joining_a_round_with_older_promises_is_caught"),
     told!(GoneDroppedAfterCrash, "versions/dropping_the_note_of_a_count_from_before_a_crash_is_caught"),
     told!(ReadContextNotPartial, "versions/taking_the_context_of_a_replica_with_a_gap_for_whole_is_caught"),
@@ -38,6 +38,7 @@ pub const BUG_SCRIPTS: [BugScript; 49] = [
     told!(ProvisionalKeepsEpoch, "identity/continuing_a_key_epoch_of_a_snapshot_is_caught"),
     told!(ProvisionalCountsEpochs, "identity/drawing_key_epochs_from_a_snapshot_is_caught"),
     told!(ProvisionalEpochContinued, "identity/continuing_a_provisional_key_epoch_is_caught"),
+    told!(ProvisionalRevives, "identity/showing_a_session_a_purged_value_of_a_snapshot_is_caught"),
     told!(FirstWordTrusted, "identity/trusting_the_first_word_about_a_disk_is_caught"),
     told!(PurgedOperationsForgotten, "linearizable/forgetting_the_operations_of_a_purged_key_is_caught"),
     told!(PurgedAskedOnce, "purge/asking_once_whether_a_key_is_deleted_is_caught"),

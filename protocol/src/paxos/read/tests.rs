@@ -141,7 +141,7 @@ fn a_session_is_answered_only_with_what_it_has_seen() {
     cluster.write_eventually(3, 1, "mine");
     let seen = cluster.records[&NodeId(3)].eventual.context().clone();
     let mut reader = LinearizableRead {
-        plan: ReadPlan { seen, ..cluster.reader(1, Options::default()).plan },
+        plan: ReadPlan { seen: Some(seen), ..cluster.reader(1, Options::default()).plan },
         ..cluster.reader(1, Options::default())
     };
     let mut out = Outbox::default();

@@ -71,7 +71,7 @@ fn a_read_at_one_shows_what_its_replica_has_and_no_more() {
 fn a_session_is_never_shown_less_than_it_has_seen() {
     let mut replicas = partly_written(3);
     let mut plan = replicas.get(2, Level::One);
-    plan.seen = replicas.records[&NodeId(3)].eventual.context().clone();
+    plan.seen = Some(replicas.records[&NodeId(3)].eventual.context().clone());
     let answer = replicas.read(plan.clone()).expect("the third replica has it");
     assert_eq!(values(&answer.siblings), ["new"]);
     assert!(replicas.marks.contains(&Mark::SessionBehind));
@@ -193,7 +193,7 @@ fn a_session_is_shown_less_than_it_has_seen_with_the_bug_session_not_awaited() {
         let mut replicas = partly_written(3);
         replicas.options = options;
         let mut plan = replicas.get(2, Level::One);
-        plan.seen = replicas.records[&NodeId(3)].eventual.context().clone();
+        plan.seen = Some(replicas.records[&NodeId(3)].eventual.context().clone());
         assert_eq!(values(&replicas.read(plan).expect("answered").siblings), shown);
     }
 }
