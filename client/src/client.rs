@@ -19,7 +19,7 @@ use quorate_protocol::client::hedging::HedgeBudget;
 use quorate_protocol::client::op_ids::RequestSlots;
 use quorate_protocol::client::retry::AttemptOptions;
 use quorate_protocol::client::unsettled::UnknownWrites;
-use quorate_protocol::membership::layout::{Layout, LayoutRefusal, Regions, UpgradeBlocker};
+use quorate_protocol::membership::layout::{Layout, LayoutRefusal, Regions, UpgradeBlocker, View};
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::transaction::votes::KeyName;
 use quorate_protocol::{BucketId, BucketProperties, ClientId, ProtocolVersion};
@@ -365,6 +365,19 @@ impl Client {
         let ask = async |channel: Arc<Channel>, left| match channel.version {
             ProtocolVersion::V18 => Ok(None),
             _ => channel.calls.move_progress(call_context(left)).await.map(Some),
+        };
+        self.ask(Verb::Status, node, ask).await
+    }
+
+    /// Returns a node's report on its peers and its disk, from which self-healing decides. A node of an earlier release
+    /// gives `None`. Needs an operator client.
+    ///
+    /// # Errors
+    /// As [`Client::status_of`].
+    pub async fn view_of(&self, node: NodeId) -> Result<Option<View>, Error> {
+        let ask = async |channel: Arc<Channel>, left| match channel.version < ProtocolVersion::V21 {
+            true => Ok(None),
+            false => channel.calls.view(call_context(left)).await,
         };
         self.ask(Verb::Status, node, ask).await
     }

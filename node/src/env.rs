@@ -18,7 +18,7 @@ use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::machine::Input;
 use quorate_protocol::membership::incarnation::{Position, Sighting};
-use quorate_protocol::membership::layout::{Group, Layout};
+use quorate_protocol::membership::layout::{DiskState, Group, Layout};
 use quorate_protocol::notes::Mark;
 use quorate_protocol::pages::{self, PageId};
 use quorate_protocol::paxos::operation::{Done, Ticket};
@@ -157,8 +157,8 @@ pub trait Disk {
     /// Frees the space of a wiped part in the background. `held` is how much the part held, if it was counted.
     fn reclaim_space(&self, part: StoredPart, held: Option<KeyCounts>);
 
-    /// Whether the free space is near the reserve, or within it.
-    fn is_short_of_space(&self) -> bool;
+    /// The free space, and how often the disk was damaged.
+    fn state(&self) -> DiskState;
 
     /// How much the data directory holds, as of the last sync.
     fn position(&self) -> Position;

@@ -13,7 +13,7 @@ use quorate_protocol::api::range::{Range, RangeEnd};
 use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::bounded::at_most;
 use quorate_protocol::membership::incarnation::{IncarnationId, Sighting};
-use quorate_protocol::membership::layout::{BUCKETS_MAX, Group, Layout};
+use quorate_protocol::membership::layout::{BUCKETS_MAX, Group, Layout, View};
 use quorate_protocol::pages::{self, PageId};
 use quorate_protocol::paxos::{Accepted, Change, Past};
 use quorate_protocol::replica::key::StoredPart;
@@ -115,6 +115,8 @@ pub enum TaskRequest {
     Witness(Box<ChangesRequest>),
     /// Asks whether the peer's data directory still holds all that it held at this sighting.
     Holds(Sighting),
+    /// Asks for the peer's report on its own peers and its disk.
+    View,
 }
 
 /// A request about the pages of one key.
@@ -165,7 +167,7 @@ impl TaskRequest {
                 ProtocolVersion::V19
             }
             Self::Resolve(..) | Self::Poll(_) | Self::Changes(_) | Self::RangeTo(..) => ProtocolVersion::V20,
-            Self::Witness(_) | Self::Holds(_) => ProtocolVersion::V21,
+            Self::Witness(_) | Self::Holds(_) | Self::View => ProtocolVersion::V21,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19
@@ -239,6 +241,8 @@ pub enum TaskResponse {
     Changes(Vec<Result<ChangedKeys, Refusal>>),
     /// The response to a `Holds` request.
     Holds(bool),
+    /// The peer's report on its own peers and its disk.
+    View(Box<View>),
 }
 
 impl TaskResponse {
@@ -281,6 +285,7 @@ impl TaskResponse {
             Self::Usage(held) => held.values().map(|parts| parts.len() * size_of::<(StoredPart, Usage)>()).sum(),
             Self::Proposed(response) => response.iter().map(KeyResponse::bytes).sum(),
             Self::Done | Self::Refused(_) | Self::Retire(_) | Self::Reached(_) | Self::Backlog(_) => 0,
+            Self::View(view) => view.held.len() * size_of::<(Group, u64)>(),
             Self::Runs(_) | Self::Holds(_) => 0,
         }
     }

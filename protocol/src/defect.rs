@@ -273,6 +273,13 @@ defects! {
         "A node writes the next layout into the register without comparing that with what it has looked at."
     NewerLayoutIgnored "newer-layout-ignored"
         "A node writes the layout that it wants next although the register holds a newer one than it knows."
+    // Self-healing.
+    OneViewDrains "one-view-drains"
+        "The cluster drains a member that one node has not reached for `heal_after`."
+    ManyDownDrained "many-down-drained"
+        "The cluster drains a member although many members are down."
+    ReturnUndoesDrain "return-undoes-drain"
+        "The cluster gives its share back to a member that an operator has drained."
     // Data directories.
     OldCopyAccepted "old-copy-accepted"
         "A peer accepts a node that comes back with an older copy of its data directory."

@@ -14,7 +14,7 @@ use quorate_protocol::api::range::RangeEnd;
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::client::watch::News;
-use quorate_protocol::membership::layout::{Group, Layout, LayoutChange, Regions};
+use quorate_protocol::membership::layout::{Group, Layout, LayoutChange, Regions, View};
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::{BucketId, BucketProperties, Level, ProtocolVersion, ScopedLevel};
@@ -399,6 +399,10 @@ pub trait KeyValue {
     async fn feed_dated(request: FeedRequest, freshness: Freshness) -> Result<Option<(FeedReply, Freshness)>, Failure>;
     /// Writes to the audit log that the caller restores `what`, or has done so. Since version 21.
     async fn audit_restore(what: String, is_done: bool);
+
+    /// Returns the node's report on its peers and its disk, from which healing decides. Only operators may ask. Since
+    /// version 21.
+    async fn view() -> Option<View>;
 }
 
 impl KeyValueRequest {

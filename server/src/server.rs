@@ -319,7 +319,7 @@ pub(crate) fn open(
     let (layout, store) = (opened.layout.map_or(first, Arc::new), SharedStore(Arc::new(store)));
     let metrics =
         Arc::new(Metrics::new(layout.buckets().values().map(|bucket| bucket.level), store.commit_durations()));
-    let identity = IdentityCheck::new(layout.others(config.node.id), opened.standing, protocol);
+    let identity = IdentityCheck::new(layout.active_others(config.node.id), opened.standing, protocol);
     let (epoch_floor, storage) = (opened.epoch_floor, opened.storage);
     let boot = Boot {
         layout,

@@ -463,7 +463,7 @@ impl Node {
     /// The other members. Without a ring all nodes of the run count as members.
     fn others(&self, layout: &Layout, options: &Options) -> BTreeSet<NodeId> {
         let all = (1..=u64::from(options.nodes)).map(NodeId).filter(|node| *node != self.id);
-        if options.has_ring { layout.others(self.id) } else { all.collect() }
+        if options.has_ring { layout.active_others(self.id) } else { all.collect() }
     }
 
     /// Stops the process cleanly: syncs everything, and records the clean stop. If the disk is full, the stop is like a

@@ -408,6 +408,7 @@ fn show_question(question: &TaskRequest) -> String {
         TaskRequest::Prints(..) => "keys?".to_owned(),
         TaskRequest::DiskLatency(micros) => format!("my disk takes {micros} us"),
         TaskRequest::Reached => "whom do you reach?".to_owned(),
+        TaskRequest::View => "whom do you reach, and since when?".to_owned(),
     }
 }
 
@@ -445,6 +446,7 @@ fn show_answer(answer: &TaskResponse) -> String {
         TaskResponse::Keys(_) => "keys".to_owned(),
         TaskResponse::Versions(..) => "versions".to_owned(),
         TaskResponse::Purged(_) | TaskResponse::PurgedPage(_) => "purged keys".to_owned(),
+        TaskResponse::View(view) => format!("contacts: {:?}", view.contacts),
         TaskResponse::Retire(answers) => list(answers, |retired| format!("deleted: {retired:?}")),
     }
 }

@@ -186,6 +186,8 @@ impl Options {
         let (nodes, replicas) = if traffic == Traffic::Clock { (3, 3) } else { (nodes, replicas) };
         let has_regions = traffic == Traffic::Regions;
         let (nodes, replicas) = if has_regions { (random.pick(&[6, 7, 8]), 3) } else { (nodes, replicas) };
+        let heals = traffic == Traffic::Healing;
+        let (nodes, replicas) = if heals { (limits.nodes.unwrap_or(12).clamp(5, 12), 3) } else { (nodes, replicas) };
         let variant = Variant::draw(seed, limits.traffic);
         let replicas = if let Variant::Copies(copies) = variant { copies } else { replicas };
         let traffic = traffic.of_keys(seed);
@@ -196,6 +198,7 @@ impl Options {
         let mut faults = faults(seed, replicas, &limits.without);
         let has_moves = traffic.has_moves(seed);
         let has_ring = has_regions
+            || heals
             || traffic.has_upgrade(seed)
             || traffic == Traffic::Recovery
             || (has_moves && Random::of(seed, "has ring").chance(RING_PERMILLE));
@@ -217,6 +220,10 @@ impl Options {
         if traffic == Traffic::Clock || traffic.expires_collections(seed) {
             // The workload `clock` sets its clocks wrong by itself.
             faults.remove(&FaultKind::Skew);
+        }
+        if heals {
+            // The workload plans its own outages, so that its judge knows which members may be drained.
+            faults.retain(|kind| matches!(kind, FaultKind::Loss | FaultKind::Duplicate | FaultKind::Skew));
         }
         if traffic.only_counts(seed) {
             let racing = [FaultKind::Crash, FaultKind::Loss, FaultKind::Delay, FaultKind::Reset];
@@ -252,6 +259,11 @@ impl Options {
     /// Whether writes come with fencing tokens.
     pub(crate) fn has_fences(&self) -> bool {
         self.limits.traffic == Some(Traffic::Lock)
+    }
+
+    /// Whether nodes die, and the cluster must replace them.
+    pub(crate) fn heals(&self) -> bool {
+        self.limits.traffic == Some(Traffic::Healing)
     }
 
     /// Whether nodes and clients have regions.

@@ -7,6 +7,7 @@ use quorate_anti_entropy::merkle::print;
 use quorate_anti_entropy::tombstones::to_end;
 use quorate_checker::history::History;
 use quorate_checker::promises::Facts;
+use quorate_protocol::membership::layout::Placed;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::{Dot, KeyRecord, Level, Tick};
@@ -99,7 +100,12 @@ pub fn simulate(options: &Options, keeps_trace: bool) -> Report {
 }
 
 fn play(world: &mut World, violations: &mut Vec<Violation>, facts: &mut Facts) {
-    chaos(world);
+    if world.options.heals() {
+        world.run_until(Tick(SETTLE_MICROS / 3));
+        violations.extend(world.lose_node_after_node());
+    } else {
+        chaos(world);
+    }
     world.heal();
     world.run_until(world.now.after(SETTLE_MICROS));
     if world.options.traffic.has_upgrade(world.options.seed) {
@@ -380,6 +386,9 @@ fn moved(world: &mut World) -> Option<Violation> {
         let is_known = world.nodes.values().all(|node| away.contains(&node.id) || node.layout() == &layout);
         let ring = world.options.has_ring.then(|| layout.placement().ok()).flatten();
         let moving = layout.misplaced(|group| layout.aim(group, ring.as_ref()?)).next();
+        let hands_over =
+            |(_, placed): &(_, &Placed)| layout.awaited_former_replicas().any(|it| placed.leaving.contains(&it));
+        let moving = moving.or_else(|| Some(layout.iter().find(hands_over)?.0));
         let moving = moving.map(|group| (group, layout.of(group)));
         // The run gives up nodes also if too few stay then.
         let are_enough = |ring: &Ring| layout.aim(Key(0).group(&layout), ring).is_some();

@@ -16,6 +16,7 @@ mod crash_point;
 mod epilogue;
 mod fault;
 mod feed;
+mod healing;
 mod moves;
 mod operator;
 mod recovery;
@@ -160,6 +161,8 @@ pub(crate) struct World {
     pub(crate) census: Census,
     pub(crate) tally: Tally,
     disaster: Disaster,
+    /// The members that are down for so long that self-healing may drain them.
+    may_be_drained: BTreeSet<NodeId>,
     scans: Scans,
     follower: Follower,
     tellers: Tellers,
@@ -221,6 +224,7 @@ impl World {
             census: Census::default(),
             tally: Tally::default(),
             disaster: Disaster::default(),
+            may_be_drained: BTreeSet::new(),
             scans: Scans::default(),
             follower: Follower::default(),
             tellers: Tellers::default(),

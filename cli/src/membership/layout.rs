@@ -165,7 +165,8 @@ pub(crate) async fn change(
     }
 }
 
-/// Shows the progress of rebalancing, until it is done and no node is still leaving.
+/// Shows the progress of rebalancing, until it is done and no node is still leaving. A drained node that is down is not
+/// waited for.
 pub(crate) async fn until_rebalanced(client: &Client) -> Result<(), LayoutError> {
     let all = left(&newest(client).await?.1);
     let mut display = Display::new("partitions have moved", Some(all as u64));
@@ -175,7 +176,7 @@ pub(crate) async fn until_rebalanced(client: &Client) -> Result<(), LayoutError>
         let (_, layout) = newest(client).await?;
         let left = left(&layout);
         let last = match (left, layout.members().keys().find(|node| layout.is_going(**node))) {
-            (0, None) if is_known_to_majority(client, &layout).await => {
+            (0, None) if !hands_over(client, &layout).await && is_known_to_majority(client, &layout).await => {
                 display.end();
                 return Ok(());
             }
@@ -196,13 +197,18 @@ pub(crate) async fn until_rebalanced(client: &Client) -> Result<(), LayoutError>
     }
 }
 
+/// Returns whether a drained member that serves still hands over its keys.
+async fn hands_over(client: &Client, layout: &Layout) -> bool {
+    let serves = async |node| client.status_of(node).await.is_ok_and(|status| status.refusal.is_none());
+    join_all(layout.awaited_former_replicas().map(serves)).await.contains(&true)
+}
+
 /// Returns whether a majority knows `layout`. Until then a removed node must keep running, because a member that starts
 /// with an older layout waits for that node's identity check.
 async fn is_known_to_majority(client: &Client, layout: &Layout) -> bool {
     // A member may have a new address.
     client.refresh().await;
-    let members = layout.members().iter().filter(|(_, site)| site.membership != Membership::Lost);
-    let reported = join_all(members.map(|(node, _)| client.layout_of(*node))).await;
+    let reported = join_all(layout.active_members().map(|node| client.layout_of(node))).await;
     2 * reported.iter().flatten().flatten().filter(|known| known.epoch() >= layout.epoch()).count() > reported.len()
 }
 
@@ -259,11 +265,19 @@ pub(crate) fn ranges(partitions: impl IntoIterator<Item = PartitionId>) -> Strin
     Vec::from_iter(numbers).chunk_by(|one, next| one + 1 == *next).map(range).collect::<Vec<_>>().join(" ")
 }
 
-/// A member that is unreachable and not given up, and the node that reports it.
+/// An unreachable member that rebalancing may wait for, and the node that reports it. The copies of a drained member are
+/// taken from the other replicas, if those are a majority.
 async fn first_down(client: &Client, layout: &Layout) -> Option<(NodeId, NodeId)> {
     let answers = join_all(layout.members().keys().map(|node| client.status_of(*node))).await;
     let peers = answers.iter().flatten().flat_map(|status| status.peers.iter().map(|peer| (peer, status.node)));
-    peers.filter(|(peer, _)| !peer.up && !layout.is_given_up(peer.node)).map(|(peer, by)| (peer.node, by)).next()
+    let is_spared = |node| {
+        let has_leavers = layout.members().keys().any(|member| layout.is_going(*member));
+        !has_leavers
+            && layout.has_membership(node, Membership::Drained)
+            && layout.safety(|it| it != node).unavailable == 0
+    };
+    let mut down = peers.filter(|(peer, _)| !peer.up && !layout.is_given_up(peer.node) && !is_spared(peer.node));
+    down.next().map(|(peer, by)| (peer.node, by))
 }
 
 /// Prints a note if a member is unreachable during rebalancing.

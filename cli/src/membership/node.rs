@@ -2,13 +2,14 @@
 //!
 //! Each change shows its plan and asks for confirmation. The nodes then rebalance; the command only watches.
 
+mod heal_after;
 mod ok_to_stop;
 mod plan;
 mod rate;
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use futures::future::join_all;
@@ -30,6 +31,7 @@ use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::membership::layout;
 use crate::membership::layout::{LayoutError, Secret, holds_keys, newest, until_rebalanced};
+use crate::membership::status::healing::still_needed;
 use crate::output::{self, Columns};
 
 /// List, remove and replace nodes.
@@ -164,6 +166,17 @@ enum Action {
         #[command(flatten)]
         secret: Secret,
     },
+    /// Shows or sets how long a node may be down before the other nodes make new copies of its keys.
+    ///
+    /// The cluster then drains the node, and undoes that when the node is back. It never gives a node up. `quorate
+    /// status` says what the cluster is doing, or why it waits.
+    HealAfter {
+        /// A time such as 30m, which new clusters begin with, or `off`.
+        #[arg(value_name = "TIME", value_parser = heal_after::parse)]
+        after: Option<Duration>,
+        #[command(flatten)]
+        secret: Secret,
+    },
     /// Shows or sets how fast a node copies the partitions that move to it. A new rate holds at once.
     Rate {
         /// Bytes a second at each node, such as 100MiB; 0 for no limit.
@@ -212,6 +225,8 @@ struct MemberFields {
     partitions_in_the_end: usize,
     /// Whether keys are still moving since the member joined. Its `membership` is `stays` meanwhile.
     joining: bool,
+    /// Whether the cluster has drained the member because it was down, and will undo that when the member is back.
+    drained_by_healing: bool,
 }
 
 /// The reason why a membership change was not made.
@@ -257,6 +272,7 @@ pub(crate) async fn run(command: &NodeCommand, globals: &Globals) -> Result<Exit
         }
         Action::Readmit { node, secret } => return readmit(&client, *node, secret, globals.output).await,
         Action::Rate { rate, secret } => return rate::run(&client, *rate, secret, globals.output).await,
+        Action::HealAfter { after, secret } => return heal_after::run(&client, *after, secret, globals.output).await,
         Action::Abort { how } => return change(&client, LayoutChange::Abort, how, globals).await,
         Action::Drain { node, how } => (MemberChange::Drain { node: *node }, how),
         Action::Keep { node, how } => (MemberChange::Stay { node: *node }, how),
@@ -334,6 +350,9 @@ pub(super) async fn carry_out(client: &Client, wanted: LayoutChange, how: &How) 
             return Err(CliError::new(Exit::Failure, NotMade::Undone { node }));
         }
         output::note(format_args!("all keys have moved after {:.1} s", begun.elapsed().as_secs_f64()));
+        for node in newest(client).await?.1.awaited_former_replicas() {
+            output::note(format_args!("{node} is drained, and does not answer. {}", still_needed(node)));
+        }
     }
     Ok(())
 }
@@ -455,6 +474,7 @@ fn print_list(layout: &Layout, output: Output) -> Result<(), CliError> {
             })
             .count(),
         joining: layout.is_joining(*node),
+        drained_by_healing: layout.is_drained_by_healing(*node),
     };
     let nodes: Vec<MemberFields> = layout.members().iter().map(fields).collect();
     if output == Output::Json {
@@ -470,7 +490,11 @@ fn print_list(layout: &Layout, output: Output) -> Result<(), CliError> {
     for node in nodes {
         let (region, zone) = (node.region.unwrap_or_default(), node.zone.unwrap_or_default());
         let (now, then) = (node.partitions.to_string(), node.partitions_in_the_end.to_string());
-        let membership = if node.joining { "joins" } else { node.membership };
+        let membership = match (node.joining, node.drained_by_healing) {
+            (true, _) => "joins",
+            (_, true) => "drained by healing",
+            _ => node.membership,
+        };
         table.row([node.node, node.address, region, zone, node.weight.to_string(), membership.to_owned(), now, then]);
     }
     table.hide_if_empty(2);

@@ -5,6 +5,7 @@
 //! A node's number of records is the storage engine's estimate, and is labelled as such. The estimate counts
 //! overwritten versions too until they are compacted, so replicas with the same records show different numbers.
 
+pub(super) mod healing;
 mod moves;
 mod partitions;
 mod safety;
@@ -14,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use quorate_client::{Client, Error};
 use quorate_gateway::{RegionLink, SafetyFields, region_links};
 use quorate_protocol::api::failure::Micros;
@@ -22,6 +23,7 @@ use quorate_ring::NodeId;
 use quorate_rpc::kv::{PeerStatus, Status};
 use serde::Serialize;
 
+use self::healing::HealingFields;
 use self::moves::RebalanceFields;
 use self::safety::FailOn;
 use crate::args::globals::{Globals, Output, client};
@@ -70,6 +72,8 @@ struct StatusFields {
     safety: Option<SafetyFields>,
     #[serde(flatten)]
     moves: RebalanceFields,
+    /// What the cluster does about nodes that are down, and the disks that need a person.
+    healing: Vec<HealingFields>,
     nodes: Vec<NodeAnswer<NodeFields>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     region_links: Vec<RegionLink>,
@@ -188,9 +192,12 @@ async fn show_health(
     region_links
         .retain(|link| asked.iter().any(|node| client.regions().of(*node).is_some_and(|it| it.to_string() == link.to)));
     let mut nodes = collect(client, &asked, answers, command.node.is_some(), NodeFields::from)?;
-    let (safety, moves) = match layout::newest(client).await {
+    let (safety, moves, healing) = match layout::newest(client).await {
         Ok((_, layout)) => {
-            (safety::best(&layout, &statuses, &silent), RebalanceFields::ask(client, &layout, pace, &silent).await)
+            let (moves, healing) =
+                join(RebalanceFields::ask(client, &layout, pace, &silent), healing::ask(client, &layout, &silent))
+                    .await;
+            (safety::best(&layout, &statuses, &silent), moves, healing)
         }
         Err(_) => Default::default(),
     };
@@ -202,8 +209,17 @@ async fn show_health(
     let fails = command.fail_on.is_some_and(|fail_on| fail_on.is_met(safety));
     let (outcome, exit) = if fails { ("failed", Exit::Unavailable) } else { ("ok", Exit::Ok) };
     let (cluster, epoch) = (client.topology().cluster.clone(), client.topology().ring.epoch.0);
-    let fields =
-        StatusFields { outcome, cluster, epoch, safety: safety.map(Into::into), moves, nodes, region_links, warnings };
+    let fields = StatusFields {
+        outcome,
+        cluster,
+        epoch,
+        safety: safety.map(Into::into),
+        moves,
+        healing,
+        nodes,
+        region_links,
+        warnings,
+    };
     let printed = match output {
         Output::Json => output::print_json(&fields),
         Output::Table | Output::Raw => print_health(fields),
@@ -295,7 +311,7 @@ fn print_metrics(nodes: Vec<NodeAnswer<MetricsText>>, output: Output) -> Result<
 }
 
 fn print_health(fields: StatusFields) -> Result<(), CliError> {
-    let StatusFields { cluster, epoch, safety, moves, nodes, region_links, warnings, .. } = fields;
+    let StatusFields { cluster, epoch, safety, moves, healing, nodes, region_links, warnings, .. } = fields;
     output::print(safety.map_or_else(|| "No node says whether all keys can be served.".to_owned(), |it| it.summary))?;
     output::print(format_args!("cluster {cluster}, epoch e{epoch}\n\n{}", status_table(&nodes)))?;
     if !region_links.is_empty() {
@@ -303,6 +319,7 @@ fn print_health(fields: StatusFields) -> Result<(), CliError> {
     }
     warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
     awaited(&nodes).into_iter().chain(out_of_hints(&nodes)).for_each(output::note);
+    healing.into_iter().for_each(|it| output::note(it.message));
     if moves.partitions_moving > 0 {
         output::note(moves.describe());
     }

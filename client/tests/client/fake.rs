@@ -419,6 +419,10 @@ impl KeyValue for Server {
         Default::default()
     }
 
+    async fn view(self, _: context::Context) -> Option<quorate_protocol::membership::layout::View> {
+        None
+    }
+
     async fn move_progress(self, _: tarpc::context::Context) -> quorate_rpc::kv::MoveProgress {
         quorate_rpc::kv::MoveProgress::default()
     }

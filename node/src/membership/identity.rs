@@ -75,7 +75,7 @@ impl Identity {
 
 /// The other members in the region of a node.
 pub(crate) fn neighbours(layout: &Layout, me: NodeId) -> BTreeSet<NodeId> {
-    let (regions, mut others) = (layout.regions(), layout.others(me));
+    let (regions, mut others) = (layout.regions(), layout.active_others(me));
     others.retain(|other| regions.of(me).is_some_and(|own| regions.of(*other) == Some(own)));
     others
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
-use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::membership::layout::{Contact, Layout};
 use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::NodeId;
 
@@ -29,6 +29,8 @@ pub struct Peer {
     detector: Mutex<FailureDetector>,
     /// A copy of the detector's verdict, so that requests need no lock.
     is_up: AtomicBool,
+    /// When [`Peer::contact`] first saw the present verdict.
+    unchanged_since: Mutex<Option<Tick>>,
     version: Mutex<ProtocolVersion>,
     stall: Stall,
 }
@@ -42,6 +44,7 @@ impl Peer {
             distance: Distance::default(),
             detector: FailureDetector::new(timing.heartbeat_every, timing.heartbeat_timeout).into(),
             is_up: false.into(),
+            unchanged_since: Mutex::default(),
             version: ProtocolVersion::NEWEST.into(),
             stall: Stall::default(),
         }
@@ -51,6 +54,12 @@ impl Peer {
     #[inline]
     pub fn is_up(&self) -> bool {
         self.is_up.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the peer is up, and for how long that has been so.
+    pub(crate) fn contact(&self, now: Tick) -> Contact {
+        let detector = lock(&self.detector);
+        Contact { is_up: detector.is_up(), micros: now.since(*lock(&self.unchanged_since).get_or_insert(now)) }
     }
 
     /// Notes the round trip of a heartbeat.
@@ -81,6 +90,7 @@ impl Peer {
         change(&mut detector);
         if detector.is_up() != before.is_up() {
             self.is_up.store(detector.is_up(), Ordering::Relaxed);
+            *lock(&self.unchanged_since) = None;
             self.stall.end();
             self.handoff_now.raise();
         }

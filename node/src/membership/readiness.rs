@@ -82,14 +82,15 @@ impl<E: Env> Node<E> {
     /// The node is not ready; the error says why.
     pub fn check_ready(&self) -> Result<(), NotReady> {
         let layout = self.layout();
-        let peers = layout.others(self.me()).into_iter().filter_map(|id| Some((id, self.peers.get(id)?.detector())));
+        let peers =
+            layout.active_others(self.me()).into_iter().filter_map(|id| Some((id, self.peers.get(id)?.detector())));
         lock(&self.readiness).check((&layout, self.me()), peers, self.options())
     }
 
     /// Returns whether this node reaches fewer than half of the members, itself included. The other members may then
     /// serve without this node.
     pub fn is_in_minority(&self) -> bool {
-        let others = self.layout().others(self.me());
+        let others = self.layout().active_others(self.me());
         2 * (others.iter().filter(|it| self.is_up(**it)).count() + 1) <= others.len()
     }
 

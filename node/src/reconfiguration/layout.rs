@@ -7,8 +7,8 @@
 //!   one. Then move the operations in flight to it.
 //! - *Upon an unreadable part*: propose a layout in which this node wipes and rebuilds it.
 //! - *Periodically*: the first member that is up proposes the rebalancing steps that are due
-//!   ([`Rebalancer::next`](quorate_protocol::membership::rebalance::Rebalancer::next)) to the [`register`]. A leaving
-//!   member proposes its last step itself.
+//!   ([`Rebalancer::next`](quorate_protocol::membership::rebalance::Rebalancer::next)) to the [`register`], after
+//!   any step of [`healing`]. A leaving member proposes its last step itself.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,7 +27,7 @@ use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::Role;
 use quorate_ring::{NodeId, PlacementError, RingEpoch};
 
-use super::{clear, reachability, upgrade};
+use super::{clear, healing, reachability, upgrade};
 use crate::coordinator::request::{Request, Response};
 use crate::env::{Disk, Event};
 use crate::membership::identity::neighbours;
@@ -82,6 +82,7 @@ pub async fn run(node: &Node<impl Env>) {
     for round in 1.. {
         node.env.sleep_until(began.after(node.settings.timing.step_every)).await;
         began = node.now();
+        healing::contacts(node);
         if node.serves().is_err() {
             continue;
         }
@@ -107,6 +108,9 @@ async fn next_step(node: &Node<impl Env>, round: u64) -> Option<Layout> {
     let gone = without(&layout, node.me(), || !node.disk.hint_targets().is_empty(), node.options());
     if gone.is_some() || !register::is_to_propose(&layout, node.me(), is_up, round) {
         return gone;
+    }
+    if let healed @ Some(_) = healing::next_step(node, &layout).await {
+        return healed;
     }
     let ring = Some(node.placement.map()).filter(|map| map.layout.epoch() == layout.epoch())?.ring.clone();
     let aim = |group| layout.aim(group, ring.as_deref()?);
@@ -278,6 +282,7 @@ async fn apply(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), LearnEr
         store(node, &layout).await.map_err(LearnError::Store)?;
         *stored = layout.epoch();
     }
+    healing::log_steps(&node.layout(), &layout);
     // Requests can reach the damaged parts until the switch, so the node wipes those parts after the switch.
     let lost = parts_to_wipe(node, &layout, Role::Refilling);
     node.switch(&layout, &lost).await;
@@ -292,9 +297,9 @@ async fn apply(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), LearnEr
     // Operations may need new members. Peers may rely on this node only once no operation uses an older layout.
     node.identity.update(|check| {
         check.region(neighbours(&layout, node.me()));
-        check.members(layout.others(node.me()));
+        check.members(layout.active_others(node.me()));
     });
-    node.clock().forget(|peer| layout.is_going(peer) && layout.is_given_up(peer));
+    node.clock().forget(|peer| (layout.is_going(peer) && layout.is_given_up(peer)) || layout.is_replaced(peer));
     node.peers.set(&layout, &node.settings);
     node.env.connect(&node.peers.all());
     coordinator::move_operations(node);

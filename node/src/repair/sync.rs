@@ -137,9 +137,11 @@ fn is_awaited(node: &Node<impl Env>, peer: NodeId) -> bool {
     !node.peers.has_caught_up_with(peer) || lock(&node.rebalancer).wait_for(&node.layout(), node.me(), peer)
 }
 
-/// Whether no group that this node holds, or will hold, is being rebalanced.
+/// Whether no group that this node holds, or will hold, is being rebalanced. A former replica that is down
+/// starts a sync when it returns.
 fn is_settled(node: &Node<impl Env>) -> bool {
-    node.layout().iter().all(|(_, placed)| placed.is_settled() || role(placed, node.me()) == Role::Stranger)
+    let is_down = |former| !node.is_up(former);
+    node.layout().iter().all(|(_, placed)| placed.rests_without(is_down) || role(placed, node.me()) == Role::Stranger)
 }
 
 /// Builds all missing Merkle trees.

@@ -105,6 +105,7 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
             Box::pin(feed::replica::testify(node, *request)).await.map(TaskResponse::Changes)
         }
         TaskRequest::Holds(seen) => Ok(TaskResponse::Holds(feed::rollback::holds(node, seen))),
+        TaskRequest::View => Ok(TaskResponse::View(Box::new(crate::reconfiguration::healing::view(node)))),
         TaskRequest::Runs(id) => Ok(TaskResponse::Runs(node.transactions.running.has(id))),
         TaskRequest::Backlog => Ok(TaskResponse::Backlog(lag::backlog(node, from).await)),
         TaskRequest::Stopping(incarnation) => {

@@ -16,7 +16,8 @@
 //! - *Upon too few answers then*, with a directory that served before: be *provisional*. Serve the weak levels, which
 //!   need only unique dots, and draw those from [random key epochs](crate::KeyEpoch::provisional). Show a session
 //!   only the key epochs that it has seen, and those random ones.
-//! - *Upon a change of members*: ask the new ones. Stop waiting for those that left or were given up as lost.
+//! - *Upon a change of members*: ask the new ones. Stop waiting for those that left, were given up as lost, or
+//!   were replaced by self-healing.
 //! - *Upon a refusal by one peer*: serve nothing, also later, unless that same peer takes it back.
 //!
 //! **What can still be missed.** A copy of a data directory that was made block by block looks as if it had never

@@ -40,6 +40,7 @@ mod damage;
 mod encoding;
 mod feed;
 mod guard;
+mod healing;
 mod keyspace;
 mod majority;
 mod move_rate;
@@ -56,6 +57,7 @@ pub use clear_plan::ClearPlan;
 pub use damage::Damage;
 pub use feed::{Feed, FeedChange};
 pub use guard::Objection;
+pub use healing::{Contact, DiskState, Obstacle, Outlook, View};
 pub use keyspace::{Clear, ClearRefusal};
 pub use rebuild::{Rebuild, RebuildRefusal};
 pub use recover::{Loss, RECOVERY_JUMP_MIN};
@@ -133,6 +135,8 @@ pub struct Layout {
     uninformed: BTreeMap<BucketId, BTreeSet<NodeId>>,
     /// The change feed settings of the buckets. Since version 20.
     feeds: BTreeMap<BucketId, Feed>,
+    /// When the cluster drains a member that is down, and which members it has drained. Since version 21.
+    healing: healing::Healing,
 }
 
 /// The facts about a member that other nodes must know: its address, zone, weight and membership.
@@ -215,7 +219,12 @@ impl Placed {
 
     /// Whether the group is at rest: it does not move, and no node is leaving or refilling.
     pub fn is_settled(&self) -> bool {
-        self.next.is_none() && self.leaving.is_empty() && self.refilling.is_empty()
+        self.rests_without(|_| false)
+    }
+
+    /// Whether the group is at rest, apart from the former replicas for which `is_ignored` holds.
+    pub fn rests_without(&self, is_ignored: impl Fn(NodeId) -> bool) -> bool {
+        !self.has_newcomers() && self.leaving.iter().copied().all(is_ignored)
     }
 
     /// Whether one of the group's replicas may have started without the group's data.
@@ -344,6 +353,11 @@ impl Layout {
     /// Returns all members of the cluster.
     pub fn members(&self) -> &BTreeMap<NodeId, Site> {
         &self.members
+    }
+
+    /// Whether a node is a member with this membership.
+    pub fn has_membership(&self, node: NodeId, membership: Membership) -> bool {
+        self.members.get(&node).is_some_and(|site| site.membership == membership)
     }
 
     /// Whether a node was a member, and is none any more.
@@ -488,12 +502,21 @@ impl Layout {
         })
     }
 
-    /// Returns the groups in use that are not yet at rest on the replicas that `aim` gives.
+    /// Returns the groups in use that are not yet at rest on the replicas that `aim` gives. A group that only awaits
+    /// the hand-over of a drained member has arrived: that member may be down for weeks.
     pub fn misplaced<'a>(&self, aim: impl Fn(Group) -> Option<&'a PreferenceList>) -> impl Iterator<Item = Group> {
         self.iter().filter_map(move |(group, placed)| {
-            let is_there = placed.is_settled() && aim(group).is_none_or(|aim| *aim == placed.homes);
+            let rests = placed.rests_without(|former| self.has_membership(former, Membership::Drained));
+            let is_there = rests && aim(group).is_none_or(|aim| *aim == placed.homes);
             (!is_there && self.is_used(group)).then_some(group)
         })
+    }
+
+    /// Returns the drained members that have yet to hand over what they alone may hold.
+    pub fn awaited_former_replicas(&self) -> impl Iterator<Item = NodeId> {
+        let is_awaited =
+            |node: &NodeId| self.iter().any(|(group, it)| it.leaving.contains(node) && self.is_used(group));
+        self.members.keys().copied().filter(|node| self.has_membership(*node, Membership::Drained)).filter(is_awaited)
     }
 
     /// Returns the number of partitions that keys are divided into. A layout that is not made from a ring may lack the
@@ -618,6 +641,7 @@ impl Layout {
         }
         let forgotten = self.members.remove(&node);
         self.regions.nodes.remove(&node);
+        self.healing.drained.remove(&node);
         self.gone.extend(forgotten.iter().map(|_| node));
         forgotten.is_some()
     }

@@ -21,6 +21,7 @@
 //! - The same holds for each region whose local replicas change: the new ones pull from a majority of the old ones too.
 //!   If that majority is lost, all that are left will do.
 //! - *Upon too few of the new replicas being up*, while enough old ones are: abort the move. That is always safe.
+//! - *Upon an added replica that is down, and is to hold nothing any more*: abort the move too, or it would never end.
 //! - *Upon a majority of the replicas having pulled everything from a former one, with no move under way*: that one has
 //!   left, and may drop its copy.
 //! - *Upon a leaving member holding no hint, and nothing that others lack*: it asks to be forgotten. No other node can
@@ -223,7 +224,11 @@ impl Rebalancer {
                     continue;
                 }
                 if let Some(to) = &placed.next {
-                    has_changed |= match is_stuck(group, placed, to, is_up, options) {
+                    let is_unwanted = |node| {
+                        let goes = [Membership::Drained, Membership::Leaves].map(|it| layout.has_membership(node, it));
+                        !placed.homes.old().contains(node) && !is_up(node) && goes.contains(&true)
+                    };
+                    has_changed |= match is_stuck(group, placed, to, is_up, options) || to.iter().any(is_unwanted) {
                         true => next.abort(group),
                         false => self.is_over(layout, group, to, is_up, options) && next.finish(group),
                     };

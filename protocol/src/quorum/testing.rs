@@ -18,7 +18,6 @@ use crate::quorum::level::Level;
 use crate::quorum::size::{ReadQuorum, WriteQuorum};
 use crate::replica::record::{KeyRecord, PartitionRecord, Role, WriteMode};
 use crate::replica::{Mint, ReplicaRequest, Seen, apply, mint, needs_fresh_epoch};
-use crate::version::context::Context;
 use crate::version::hlc::Hlc;
 use crate::version::siblings::{Body, Siblings};
 

@@ -57,7 +57,7 @@ pub(crate) async fn wait(server: Arc<Server>) {
 async fn serve_alone(server: &Server) {
     let node = &server.node;
     let is_dialling = |peer| server.links.peer(peer).and_then(|it| it.trouble()) == Some(PeerTrouble::NotYetConnected);
-    while node.identity.refusal().is_some() && node.layout().others(node.me()).into_iter().any(is_dialling) {
+    while node.identity.refusal().is_some() && node.layout().active_others(node.me()).into_iter().any(is_dialling) {
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     if server.config.node.serve_alone {

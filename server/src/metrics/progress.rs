@@ -167,11 +167,10 @@ pub(crate) fn partitions(server: &Server) -> Vec<PartitionStatus> {
 
 /// Returns how many bytes this node holds of each group, and how fast the node copies.
 pub(crate) fn moves(server: &Server) -> MoveProgress {
-    let (node, layout) = (&server.node, server.node.layout());
-    let own = layout.iter().filter(|(group, placed)| placed.homes.contains(node.me()) && layout.is_used(*group));
-    let bytes = |(bucket, partition)| node.storage.with_trees(|trees| trees.counts(bucket, partition).live_bytes);
-    let held = own.map(|(group, _)| (group, layout.parts_of(group).into_iter().map(bytes).sum()));
-    MoveProgress { held: held.collect(), bytes_per_second: node.copier.bytes_per_second() }
+    MoveProgress {
+        held: quorate_node::reconfiguration::healing::held(&server.node),
+        bytes_per_second: server.node.copier.bytes_per_second(),
+    }
 }
 
 /// The age of the oldest hint for `target` with a sequence number above `after`.

@@ -32,7 +32,7 @@ fn need(request: &Call) -> Need<'_> {
         // The handlers of these three calls make further checks themselves.
         Call::WriteMany { .. } | Call::Layout {} | Call::ChangeLayout { .. } => Need::Node(NodeCall::Connect),
         Call::Activity {} | Call::Traced { .. } => Need::Node(NodeCall::Status),
-        Call::MoveProgress {} | Call::Regions {} | Call::Lag {} => Need::Node(NodeCall::Status),
+        Call::MoveProgress {} | Call::Regions {} | Call::Lag {} | Call::View {} => Need::Node(NodeCall::Status),
         Call::Topology {} | Call::Tick {} | Call::Doors {} | Call::Versions {} => Need::Node(NodeCall::Status),
         Call::Status {} | Call::Metrics {} | Call::Partitions {} | Call::Time {} => Need::Node(NodeCall::Status),
     }

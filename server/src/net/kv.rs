@@ -8,6 +8,7 @@ use futures::FutureExt;
 use futures::future::join_all;
 use quorate_anti_entropy::MerkleTrees;
 use quorate_node::admission::quota;
+use quorate_node::reconfiguration::healing;
 use quorate_node::reconfiguration::layout::Stage;
 use quorate_node::service::guard::NodeCall;
 use quorate_node::{coordinator, service, snapshot};
@@ -19,7 +20,7 @@ use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::client::watch::News;
 use quorate_protocol::membership::generation::Generation;
-use quorate_protocol::membership::layout::{Group, Layout, Regions};
+use quorate_protocol::membership::layout::{Group, Layout, Regions, View};
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::membership::rebalance::role;
 use quorate_protocol::replica::Refusal;
@@ -273,6 +274,14 @@ impl KeyValue for KvService {
 
     async fn move_progress(self, _: Context) -> MoveProgress {
         if self.is_operators { self.server.inspect(true, progress::moves).await } else { MoveProgress::default() }
+    }
+
+    async fn view(self, _: Context) -> Option<View> {
+        if self.is_operators {
+            self.server.inspect(true, |server| Some(healing::view(&server.node))).await
+        } else {
+            None
+        }
     }
 
     async fn metrics(self, _: Context) -> String {

@@ -66,6 +66,7 @@ impl Weighed for KeyValueResponse {
         match self {
             Self::Partitions(partitions) => size_of_val(&partitions[..]),
             Self::MoveProgress(progress) => progress.held.len() * size_of::<[u64; 3]>(),
+            Self::View(view) => view.as_ref().map_or(0, |view| view.held.len() * size_of::<[u64; 3]>()),
             Self::Read(Ok(reply)) | Self::ReadBounded(Ok((reply, _))) => read(reply),
             Self::Query(Ok(reply)) => {
                 read(&reply.read) + reply.answers.iter().flatten().map(Answer::bytes).sum::<usize>()
@@ -135,6 +136,7 @@ impl Weighed for KeyValueResponse {
             Self::Scan(answer) | Self::ScanTo(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Snapshot(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Metrics(text) => text.clear(),
+            Self::View(view) => *view = None,
             Self::Partitions(partitions) => partitions.clear(),
             Self::News(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Write(answer) => WriteReply::shed(answer),

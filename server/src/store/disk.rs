@@ -15,7 +15,7 @@ use quorate_node::service::scan::page::HeldPage;
 use quorate_node::snapshot::message::{DiskAnswer, DiskCall};
 use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::membership::incarnation::Position;
-use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::membership::layout::{DiskState, Layout};
 use quorate_protocol::pages::PageId;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
@@ -185,8 +185,13 @@ impl Disk for SharedStore {
         Store::position(self)
     }
 
-    fn is_short_of_space(&self) -> bool {
-        self.shared.reserve.is_near()
+    fn state(&self) -> DiskState {
+        let (space, reserve) = (self.space(), &self.shared.reserve);
+        DiskState {
+            room_bytes: if reserve.is_reached() { Some(0) } else { (space.size_bytes > 0).then_some(space.room_bytes) },
+            is_short_of_space: reserve.is_near(),
+            times_damaged: self.shared.database.damages.times(),
+        }
     }
 
     fn has_damage(&self) -> bool {

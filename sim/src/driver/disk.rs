@@ -14,7 +14,7 @@ use quorate_node::service::scan::page::{Fill, HeldKey, HeldPage};
 use quorate_node::snapshot::message::{DiskAnswer, DiskCall};
 use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::membership::incarnation::Position;
-use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::membership::layout::{DiskState, Layout};
 use quorate_protocol::pages::PageId;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
@@ -168,8 +168,9 @@ impl Disk for Handle {
         self.with(|node, _| node.disk.position())
     }
 
-    fn is_short_of_space(&self) -> bool {
-        self.with(|node, _| node.disk.is_at_reserve)
+    fn state(&self) -> DiskState {
+        let (is_full, is_short_of_space) = self.with(|node, _| (node.disk.is_full, node.disk.is_at_reserve));
+        DiskState { room_bytes: (is_full || is_short_of_space).then_some(0), is_short_of_space, times_damaged: 0 }
     }
 
     async fn mark_directory(&self, version: ProtocolVersion) -> Result<(), Refusal> {

@@ -58,6 +58,8 @@ pub enum Traffic {
     Feed,
     /// As `Feed`, and clients read at `within:T`.
     Staleness,
+    /// Keys of every kind on twelve nodes, which die one after the other until four are left. No operator replaces them.
+    Healing,
 }
 
 impl Traffic {
@@ -84,6 +86,7 @@ impl Traffic {
         Self::Regions,
         Self::Feed,
         Self::Staleness,
+        Self::Healing,
     ];
 
     /// Draws the traffic of a run. The kinds from `Repair` on are never drawn, and have to be asked for.
@@ -95,6 +98,7 @@ impl Traffic {
     pub(super) fn of_keys(self, seed: u64) -> Self {
         match self {
             Self::Batch => Self::Eventual,
+            Self::Healing => Self::Membership,
             Self::Backup if Random::of(seed, "backups").chance(300) => Self::Log,
             Self::Backup => Self::Transactions,
             Self::Lock if Random::of(seed, "fenced transactions").chance(400) => Self::Transactions,
@@ -162,6 +166,9 @@ impl Traffic {
             Defect::ExpiredRevived | Defect::ExpiredKept | Defect::ExpiryNotAgreed | Defect::RenewalStampedAnew
         ) {
             return Some(Self::Expiry);
+        }
+        if (Defect::OneViewDrains..=Defect::ReturnUndoesDrain).contains(&bug) {
+            return Some(Self::Healing);
         }
         if bug == Defect::WriteMissesChosen {
             return Some(Self::Mixed);
@@ -345,6 +352,7 @@ fn key(random: &mut Random, traffic: Traffic, replicas: u8, has_moves: bool) -> 
         | Traffic::Watch
         | Traffic::Upgrade
         | Traffic::Recovery
+        | Traffic::Healing
         | Traffic::Clock => random.pick(&[Workload::Register, Workload::Resolved, Workload::Mixed, Workload::Chain]),
     };
     let levels = match workload {

@@ -198,6 +198,7 @@ impl World {
             self.census.violations.push(Violation::new("moved-to-unreached", words));
         }
         self.judge_versions(&layout);
+        self.judge_healing(&before, &layout);
         self.layouts.insert(layout.epoch(), Arc::new(layout));
     }
 

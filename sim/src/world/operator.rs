@@ -23,7 +23,8 @@ const UNREACHABLE_PERMILLE: u32 = 500;
 /// How many nodes of a run found its cluster. The others may join.
 pub(super) fn founders(options: &Options) -> usize {
     let (least, all) = (if options.has_regions() { 5 } else { u64::from(options.replicas) }, u64::from(options.nodes));
-    let founders = if options.has_ring { options.random_of("founders", 0).between(least, all) } else { all };
+    let founders =
+        if options.has_ring && !options.heals() { options.random_of("founders", 0).between(least, all) } else { all };
     usize::try_from(founders).expect("few nodes")
 }
 

@@ -83,7 +83,7 @@ impl World {
         self.schedule(self.now.after(random.below(RETRY_MICROS)), Event::Recover);
     }
 
-    fn destroy(&mut self, node: NodeId) {
+    pub(super) fn destroy(&mut self, node: NodeId) {
         self.crash(node);
         self.lose(node);
         self.node(node).state = State::Damaged;

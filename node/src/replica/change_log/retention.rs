@@ -47,7 +47,7 @@ pub async fn run(node: &Node<impl Env>) {
             if let Ok(logs) = node.storage.logs.of(keyspace, feed.id) {
                 pause = pause.min(feed.keep_ms * 1_000 / 2);
                 let keep_ms =
-                    if node.disk.is_short_of_space() { SHORT_KEEP_MS.min(feed.keep_ms) } else { feed.keep_ms };
+                    if node.disk.state().is_short_of_space { SHORT_KEEP_MS.min(feed.keep_ms) } else { feed.keep_ms };
                 trim_all(node, &logs, keep_ms).await;
             } else if feed.keep_ms == 0 && !removed.contains(&feed.id) {
                 let mut is_whole = true;

@@ -62,6 +62,8 @@ pub enum LayoutChange {
     Region(RegionChange),
     /// Sets the change feed of a bucket. Since version 20.
     Feed(FeedChange),
+    /// Sets `heal_after`, in milliseconds; 0 turns self-healing off. Since version 21.
+    HealAfter(u64),
 }
 
 impl LayoutChange {
@@ -78,6 +80,7 @@ impl LayoutChange {
             | Self::RaiseEpoch(_) => ProtocolVersion::V18,
             Self::Access(change) => change.since(),
             Self::Feed(_) => ProtocolVersion::V20,
+            Self::HealAfter(_) => ProtocolVersion::V21,
             Self::Region(RegionChange::Place { bucket, .. }) => bucket.scope.since().max(ProtocolVersion::V19),
             Self::Finalize(_) | Self::Rebuild(_) | Self::Clear(_) | Self::MoveRate(_) | Self::Region(_) => {
                 ProtocolVersion::V19
@@ -119,6 +122,9 @@ pub enum LayoutRefusal {
     /// The retention of a change feed is out of range. Only a [`LayoutChange::Feed`] is refused for this reason.
     #[error("a change feed keeps its entries for 1s to 366 days")]
     FeedRetention,
+    /// The cluster version has no self-healing. Only upon [`LayoutChange::HealAfter`].
+    #[error("a cluster heals by itself only after the upgrade is finalised: run `quorate upgrade finalize`")]
+    NoHealing,
 }
 
 /// A requested change of the members.
@@ -324,6 +330,7 @@ impl Layout {
             LayoutChange::Recover { lost, jump } => return Ok(self.recovered(lost, *jump)?),
             LayoutChange::MoveRate(rate) => self.with_move_rate(*rate)?,
             LayoutChange::Feed(change) => self.with_feed(change)?,
+            LayoutChange::HealAfter(after_ms) => self.with_heal_after(*after_ms)?,
             LayoutChange::Abort => self.aborted()?,
             LayoutChange::Access(change) => self.with_access(change)?,
             LayoutChange::RaiseEpoch(floor) => {
@@ -488,7 +495,12 @@ impl Layout {
             },
         };
         let membership = site.membership;
-        let Some(mut next) = self.after(|next| next.set_member(node, site)) else { return Ok(self.clone()) };
+        let set = |next: &mut Self| {
+            // An operator who drains a member takes the drain over from healing.
+            let is_taken_over = !matches!(change, MemberChange::Set { .. }) && next.healing.drained.remove(&node);
+            next.set_member(node, site) || is_taken_over
+        };
+        let Some(mut next) = self.after(set) else { return Ok(self.clone()) };
         next.members_before.get_or_insert_with(|| self.members.clone());
         if membership != Membership::Stays {
             next.check_enough_stay()?;

@@ -3,7 +3,8 @@
 //! ```text
 //! version 18:                      origin | epoch | .. | epoch_floor
 //! version 19: RESERVED | version | origin | epoch | .. | epoch_floor | rebuilt | keyspaces | move_rate | regions
-//! later:      the same | uninformed | feeds
+//! version 20: the same | uninformed | feeds
+//! later:      the same | healing
 //! ```
 //!
 //! Nothing is appended to a layout of 18: a node of 18 would ignore it, and drop it with the next change.
@@ -22,7 +23,7 @@ use crate::ProtocolVersion;
 const RESERVED: u64 = u64::MAX;
 
 /// Most values that the decoder reads.
-const PARTS_MAX: usize = 9;
+const PARTS_MAX: usize = 10;
 
 impl Serialize for Layout {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -45,6 +46,7 @@ impl Serialize for Layout {
             regions,
             uninformed,
             feeds,
+            healing,
         } = self;
         let body = (epoch, members, headroom, gone, groups, buckets, is_paused, members_before, access, epoch_floor);
         if *version == ProtocolVersion::V18 {
@@ -52,10 +54,10 @@ impl Serialize for Layout {
         } else {
             let regions = (regions, ListRegions::of(self));
             let all = (RESERVED, version, origin, body, rebuilt, keyspaces, move_rate, regions);
-            if *version == ProtocolVersion::V19 {
-                all.serialize(serializer)
-            } else {
-                (all, (uninformed, feeds)).serialize(serializer)
+            match *version {
+                ProtocolVersion::V19 => all.serialize(serializer),
+                ProtocolVersion::V20 => (all, (uninformed, feeds)).serialize(serializer),
+                _ => (all, (uninformed, feeds), healing).serialize(serializer),
             }
         }
     }
@@ -91,6 +93,7 @@ impl<'de> Visitor<'de> for AnyVersion {
         let move_rate = if is_versioned { next(&mut parts)? } else { None };
         let (regions, lists): (_, ListRegions) = if is_versioned { next(&mut parts)? } else { Default::default() };
         let (uninformed, feeds) = if version >= ProtocolVersion::V20 { next(&mut parts)? } else { Default::default() };
+        let healing = if version >= ProtocolVersion::V21 { next(&mut parts)? } else { Default::default() };
         let layout = Layout {
             version,
             origin,
@@ -110,6 +113,7 @@ impl<'de> Visitor<'de> for AnyVersion {
             regions,
             uninformed,
             feeds,
+            healing,
         };
         lists.add_to(layout).ok_or_else(|| de::Error::custom("a layout has regions that do not fit its replicas"))
     }

@@ -91,6 +91,8 @@ impl fmt::Display for LayoutChange {
             Self::Feed(it) => write!(f, "keep a change feed of bucket {} for {} s", it.bucket, it.keep_ms / 1_000),
             Self::MoveRate(0) => f.write_str("lift the limit on the rate of moves"),
             Self::MoveRate(rate) => write!(f, "limit moves to {rate} bytes a second"),
+            Self::HealAfter(0) => f.write_str("turn self-healing off"),
+            Self::HealAfter(ms) => write!(f, "drain members that are down for {} s", ms / 1_000),
             Self::Abort => f.write_str("abort the changes of members"),
             Self::Region(change) => change.fmt(f),
             Self::Access(change) => change.fmt(f),

@@ -7,6 +7,7 @@ use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::healing::Healing;
 use super::{Layout, Membership};
 use crate::ProtocolVersion;
 
@@ -46,7 +47,7 @@ impl Layout {
     #[must_use]
     pub fn founded_at(&self, version: ProtocolVersion) -> Self {
         let origin = self.origin.wrapping_sub(self.version.0.into()).wrapping_add(version.0.into());
-        Self { version, origin, ..self.clone() }
+        Self { version, origin, healing: Healing::founded_at(version), ..self.clone() }
     }
 
     /// Returns the layout as it is shown to a client that speaks only `version`. No node may act by this copy.

@@ -224,7 +224,11 @@ pub(crate) async fn ask(
     );
     let is_of_members = matches!(
         request,
-        TaskRequest::MarkDirectory(_) | TaskRequest::Stopping(_) | TaskRequest::Reached | TaskRequest::DiskLatency(_)
+        TaskRequest::MarkDirectory(_)
+            | TaskRequest::Stopping(_)
+            | TaskRequest::Reached
+            | TaskRequest::DiskLatency(_)
+            | TaskRequest::View
     );
     let holds_commits = matches!(&request, TaskRequest::Snapshot(_, step) if !matches!(step, Request::Read(..)));
     let is_of_regions = matches!(request, TaskRequest::Relay(_) | TaskRequest::Backlog);

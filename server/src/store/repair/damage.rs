@@ -13,7 +13,7 @@
 //! - *Upon a record that cannot be decoded*: the same as for a file that holds only this key.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use parking_lot::Mutex;
 use quorate_protocol::BucketId;
@@ -37,6 +37,8 @@ pub(crate) struct Damages {
     of_records: AtomicBool,
     /// Whether one of the damaged files is no longer in the database. This flag is read often.
     has_lost: AtomicBool,
+    /// How often damage was found while no other damage was known.
+    times: AtomicU32,
 }
 
 /// The kind of data that a damaged file held.
@@ -89,6 +91,7 @@ impl Damages {
             keys,
             replaced: BTreeSet::new(),
         };
+        self.times.fetch_add(files.is_empty().into(), Ordering::Relaxed);
         files.insert(file.clone(), damage);
         self.of_records.fetch_or(is_of_records, Ordering::Relaxed);
         tracing::error!(
@@ -108,6 +111,7 @@ impl Damages {
         if files.len() < RECORDS_NOTED_MAX && !files.contains_key(&name) {
             tracing::error!(key = shown(key), %error, "a record is damaged: this key is left to the other replicas");
             let keys = Some((key.to_vec(), key.to_vec()));
+            self.times.fetch_add(files.is_empty().into(), Ordering::Relaxed);
             files.insert(
                 name,
                 Damage {
@@ -158,6 +162,10 @@ impl Damages {
     fn count(&self, files: &BTreeMap<String, Damage>) {
         self.of_records.store(files.values().any(|damage| damage.is_of_records), Ordering::Relaxed);
         self.has_lost.store(files.values().any(|damage| damage.is_lost), Ordering::Relaxed);
+    }
+
+    pub(crate) fn times(&self) -> u32 {
+        self.times.load(Ordering::Relaxed)
     }
 
     pub(crate) fn names(&self) -> Vec<String> {

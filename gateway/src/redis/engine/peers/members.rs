@@ -29,8 +29,8 @@ impl Gateway {
     /// Whether the node reaches no majority of the members.
     pub(crate) fn is_cut_off(&self) -> bool {
         let layout = self.node.layout();
-        let reached = layout.members().keys().filter(|node| self.node.reaches(**node)).count();
-        let is_cut_off = 2 * reached <= layout.members().len();
+        let reached = layout.active_members().filter(|node| self.node.reaches(*node)).count();
+        let is_cut_off = 2 * reached <= layout.active_members().count();
         self.members.was_cut_off.store(is_cut_off, Ordering::Relaxed);
         is_cut_off
     }

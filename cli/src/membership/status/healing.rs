@@ -1,0 +1,135 @@
+//! Self-healing in `quorate status`: what the cluster does about a node that is down, and which disks need a person.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use futures::future::join_all;
+use quorate_client::Client;
+use quorate_protocol::Options;
+use quorate_protocol::membership::layout::{DiskState, Layout, Obstacle, Outlook};
+use quorate_ring::NodeId;
+use serde::Serialize;
+
+use crate::output::json;
+
+/// A disk that was damaged this often since its node started counts as failing.
+const FAILING_FROM: u32 = 3;
+
+/// One line about one node.
+#[derive(Debug, Serialize)]
+pub(super) struct HealingFields {
+    node: String,
+    /// `scheduled`, `waits`, `copying`, `replaced`, `returning`, `awaited`, `disk_full` or `disk_failing`.
+    state: &'static str,
+    pub(super) message: String,
+}
+
+/// Asks the members, but not the `silent` ones.
+pub(super) async fn ask(client: &Client, layout: &Layout, silent: &[NodeId]) -> Vec<HealingFields> {
+    let asked = layout.members().keys().copied().filter(|node| !silent.contains(node));
+    let view_of = async |node| Some((node, client.view_of(node).await.ok()??));
+    let views: BTreeMap<_, _> = join_all(asked.map(view_of)).await.into_iter().flatten().collect();
+    let outlooks = layout.outlooks(&views, Options::default());
+    let awaited = Vec::from_iter(layout.awaited_former_replicas().filter(|node| !outlooks.contains_key(node)));
+    let awaited = awaited.into_iter().map(|node| match silent.contains(&node) {
+        true => (node, ("awaited", format!("{node} is drained. {}", still_needed(node)))),
+        false => (node, ("awaited", format!("{node} is drained, and still hands over its last writes"))),
+    });
+    let members = outlooks.iter().map(|(node, outlook)| (*node, describe(*node, outlook))).chain(awaited);
+    let disks = views.iter().filter_map(|(node, view)| Some((*node, disk_trouble(*node, view.disk)?)));
+    members
+        .chain(disks)
+        .map(|(node, (state, message))| HealingFields { node: node.to_string(), state, message })
+        .collect()
+}
+
+/// Says what a drained member that is down is still needed for.
+pub(crate) fn still_needed(node: NodeId) -> String {
+    format!(
+        "It may hold the only copy of a write at `one`, so the level `all` and the purge of deleted keys wait for it. \
+         If it is gone for good: `quorate node remove {node} --lost`"
+    )
+}
+
+fn describe(node: NodeId, outlook: &Outlook) -> (&'static str, String) {
+    let time = |micros: u64| humantime::format_duration(Duration::from_secs(micros.div_ceil(1_000_000).max(1)));
+    match outlook {
+        Outlook::DrainIn(micros) => {
+            ("scheduled", format!("if {node} stays down, the other nodes copy its keys in {}", time(*micros)))
+        }
+        Outlook::Waits(obstacle) => {
+            ("waits", format!("the copies of {node} are not replaced: {}", why(node, obstacle)))
+        }
+        Outlook::Draining => {
+            ("copying", format!("{node} has been down for too long, so the other nodes copy its keys"))
+        }
+        Outlook::Replaced => {
+            ("replaced", format!("the other nodes have replaced the copies of {node}. {}", still_needed(node)))
+        }
+        Outlook::ReturnsIn(micros) => (
+            "returning",
+            format!(
+                "{node} is back, and gets its share of the keys again in {}, or at once with `quorate node keep {node}`",
+                time(*micros)
+            ),
+        ),
+    }
+}
+
+fn why(node: NodeId, obstacle: &Obstacle) -> String {
+    let by_hand = format!("`quorate node drain {node}` replaces them all the same");
+    match obstacle {
+        Obstacle::Off => format!("self-healing is off. `quorate node heal-after 30m` turns it on; {by_hand}"),
+        Obstacle::Paused => "rebalancing is paused until `quorate node resume`".to_owned(),
+        Obstacle::ManyDown(down) => format!(
+            "too many nodes are down at once ({}), so the network may be at fault. {by_hand}",
+            json::nodes(down.iter().copied()).join(", ")
+        ),
+        Obstacle::TooFewNodes => format!("no other node is free to take them. Start {node}, or add a node"),
+        Obstacle::Region(region) => {
+            format!("no other node of region {region} is free to take them. Start {node}, or add a node there")
+        }
+        Obstacle::Zone(zone) => {
+            format!("it is the last node of zone {zone}, so keys would lie in fewer zones. Add a node there; {by_hand}")
+        }
+        Obstacle::NoRoom { taker, needed_bytes, room_bytes } => format!(
+            "{taker} would need {} more of its disk, and has {} left. Free space there, or add a node",
+            ByteSize(*needed_bytes),
+            ByteSize(*room_bytes)
+        ),
+        Obstacle::NoReport(taker) => format!("{taker} would take some, and does not say how much disk space it has"),
+    }
+}
+
+fn disk_trouble(node: NodeId, disk: DiskState) -> Option<(&'static str, String)> {
+    if disk.times_damaged >= FAILING_FROM {
+        let times = disk.times_damaged;
+        let cure = format!("`quorate node drain {node}` moves its keys away, so that you can replace the disk");
+        return Some(("disk_failing", format!("the disk of {node} was damaged {times} times since its start. {cure}")));
+    }
+    let state = match disk.room_bytes {
+        Some(room) if room > 0 => format!("has only {} left for values", ByteSize(room)),
+        _ => "is full".to_owned(),
+    };
+    let cure = format!("Free space, add a node, or lower its share: `quorate node set {node} --weight WEIGHT`");
+    disk.is_short_of_space.then(|| ("disk_full", format!("the disk of {node} {state}. {cure}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_named_when_it_fills_or_keeps_failing() {
+        let said = |room_bytes, is_short_of_space, times_damaged| {
+            disk_trouble(NodeId(2), DiskState { room_bytes, is_short_of_space, times_damaged })
+        };
+        assert_eq!(said(Some(1 << 40), false, 2), None);
+        let (state, message) = said(Some(0), true, 0).expect("it is full");
+        assert!(state == "disk_full" && message.contains("n2 is full") && message.contains("node set n2 --weight"));
+        assert!(said(Some(2_048), true, 0).is_some_and(|(_, message)| message.contains("only 2.0 KiB left")));
+        let (state, message) = said(None, false, 3).expect("it fails");
+        assert!(state == "disk_failing" && message.contains("`quorate node drain n2`"));
+    }
+}
