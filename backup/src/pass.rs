@@ -17,7 +17,10 @@ use crate::index::{self, Indexed, Subtree, sum_of};
 use crate::layers::{self, Entry, Sum};
 use crate::{Archive, ArchiveError, Manifest, Progress, collections};
 
-/// Parts that are compared at a time.
+/// Parts whose sums are asked for at a time. Sums are small, and most parts have not changed.
+const SUMS_AT_ONCE: usize = 64;
+
+/// Changed parts that are compared at a time. Each holds a page of values in memory.
 const PARTS_AT_ONCE: usize = 4;
 
 /// Keys that one query names.
@@ -120,17 +123,23 @@ impl<S: Source> Pass<'_, S> {
         let present = self.snapshot.parts();
         let parts = Vec::from_iter(BTreeSet::from_iter(present.chain(self.index.root.keys().copied())));
         let (mut saved, mut save_after) = (Instant::now(), DRAFT_AFTER_MIN);
-        for parts in parts.chunks(PARTS_AT_ONCE) {
-            let compared = try_join_all(parts.iter().map(|part| self.compare(*part))).await?;
-            for (mut changes, first) in compared.into_iter().flatten() {
-                let fetched = self.fetch(&mut changes, first).await;
-                if !changes.subtree.leaves.is_empty() {
-                    self.index.write(changes.part, changes.subtree).await?;
-                }
-                fetched?;
-                if saved.elapsed() >= save_after {
-                    self.archive.save_draft(&self.flush().await?).await?;
-                    (saved, save_after) = (Instant::now(), DRAFT_AFTER_MAX.min(2 * save_after));
+        for parts in parts.chunks(SUMS_AT_ONCE) {
+            let sums = parts.iter().map(|part| self.snapshot.sums(*part, sum_of(self.index.root.get(part))));
+            let sums = try_join_all(sums).await.map_err(Interrupted::Cluster)?;
+            let changed = Vec::from_iter(parts.iter().zip(sums).filter(|(_, sums)| *sums != Sums::Unchanged));
+            for changed in changed.chunks(PARTS_AT_ONCE) {
+                let compared = try_join_all(changed.iter().map(|(part, sums)| self.compare(**part, sums))).await?;
+                for (mut changes, first) in compared {
+                    let fetched = self.fetch(&mut changes, first).await;
+                    if !changes.subtree.leaves.is_empty() {
+                        self.index.write(changes.part, changes.subtree).await?;
+                    }
+                    fetched?;
+                    *furthest = Some(changes.part).max(*furthest);
+                    if saved.elapsed() >= save_after {
+                        self.archive.save_draft(&self.flush().await?).await?;
+                        (saved, save_after) = (Instant::now(), DRAFT_AFTER_MAX.min(2 * save_after));
+                    }
                 }
             }
             *furthest = parts.last().copied().max(*furthest);
@@ -138,14 +147,17 @@ impl<S: Source> Pass<'_, S> {
         Ok(())
     }
 
-    /// Compares the sums of a part, and then the fingerprints in the leaves that differ. Fetches the first page.
-    async fn compare(&self, part: StoredPart) -> Result<Option<(Changes, Option<Fetched>)>, Interrupted<S::Error>> {
+    /// Compares the fingerprints in the leaves of a part whose sums differ. Fetches the first page. A part that is new to
+    /// the index is read whole.
+    async fn compare(
+        &self,
+        part: StoredPart,
+        sums: &Sums,
+    ) -> Result<(Changes, Option<Fetched>), Interrupted<S::Error>> {
         let link = self.index.root.get(&part);
-        let sums = if link.is_some() { self.snapshot.sums(part, sum_of(link)).await } else { Ok(Sums::Unknown) };
-        let sums = match sums.map_err(Interrupted::Cluster)? {
-            Sums::Unchanged => return Ok(None),
-            Sums::Unknown => None,
-            Sums::Leaves(leaves) => Some(BTreeMap::from_iter(leaves)),
+        let sums = match (link, sums) {
+            (Some(_), Sums::Leaves(leaves)) => Some(BTreeMap::from_iter(leaves.iter().copied())),
+            _ => None,
         };
         let is_whole = sums.is_none();
         let subtree = self.index.index.differing(self.archive, link.copied(), &sums.unwrap_or_default()).await?;
@@ -168,7 +180,7 @@ impl<S: Source> Pass<'_, S> {
         }
         let changes = Changes { part, subtree, keys, is_whole };
         let first = self.next_page(&changes, None).await?;
-        Ok(Some((changes, first)))
+        Ok((changes, first))
     }
 
     async fn next_page(

@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytesize::ByteSize;
 use clap::Args;
+use quorate_client::Client;
 use quorate_gateway::activity::{ClusterActivity, NamedKey, NodeActivity};
 use quorate_protocol::api::failure::Micros;
 use serde_json::json;
@@ -13,6 +14,7 @@ use crate::args::globals::{Globals, Output, operator};
 use crate::args::numbers;
 use crate::error::CliError;
 use crate::error::exit::Exit;
+use crate::membership::status::links;
 use crate::output::text::OneLine;
 use crate::output::{self, Columns};
 
@@ -42,11 +44,16 @@ pub(crate) struct TopCommand {
 }
 
 pub(crate) async fn slow(command: &SlowCommand, globals: &Globals) -> Result<Exit, CliError> {
-    let ClusterActivity { slow, nodes, .. } = gather(command.limit, command.since, globals).await?;
+    let client = operator(globals).await?;
+    let ClusterActivity { slow, nodes, .. } = gather(&client, command.limit, command.since).await;
     let (exit, outcome) = report_missing(&nodes);
+    let answering = nodes.iter().filter(|it| it.error.is_none()).filter_map(|it| it.node.parse().ok());
+    let warnings = links::warnings(&client, answering).await;
     if globals.output == Output::Json {
-        return output::print_json(&json!({ "outcome": outcome, "slow": slow, "nodes": nodes })).map(|()| exit);
+        return output::print_json(&json!({ "outcome": outcome, "slow": slow, "nodes": nodes, "warnings": warnings }))
+            .map(|()| exit);
     }
+    warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
     let mut table =
         Columns::new(&["#took", "at", "node", "request", "key", "user", "level", "outcome", "where the time went"]);
     for it in &slow {
@@ -80,7 +87,7 @@ pub(crate) async fn slow(command: &SlowCommand, globals: &Globals) -> Result<Exi
 
 pub(crate) async fn top(command: &TopCommand, globals: &Globals) -> Result<Exit, CliError> {
     let ClusterActivity { hot, contended, large, siblings, nodes, .. } =
-        gather(command.limit, Duration::ZERO, globals).await?;
+        gather(&operator(globals).await?, command.limit, Duration::ZERO).await;
     let (exit, outcome) = report_missing(&nodes);
     if globals.output == Output::Json {
         let all = json!({
@@ -103,8 +110,8 @@ pub(crate) async fn top(command: &TopCommand, globals: &Globals) -> Result<Exit,
     output::print(tables.join("\n\n")).map(|()| exit)
 }
 
-async fn gather(limit: NonZeroU32, since: Duration, globals: &Globals) -> Result<ClusterActivity, CliError> {
-    Ok(ClusterActivity::gather(&operator(globals).await?, (limit.get() as usize, since), Duration::MAX).await)
+async fn gather(client: &Client, limit: NonZeroU32, since: Duration) -> ClusterActivity {
+    ClusterActivity::gather(client, (limit.get() as usize, since), Duration::MAX).await
 }
 
 fn report_missing(nodes: &[NodeActivity]) -> (Exit, &'static str) {

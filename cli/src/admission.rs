@@ -3,6 +3,7 @@
 mod audit;
 mod cert;
 mod quota;
+mod token;
 mod user;
 
 pub(crate) use audit::{AuditCommand, run as audit};

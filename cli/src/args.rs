@@ -42,6 +42,7 @@ use crate::server::Server;
 use crate::server::config::Configuration;
 use crate::sim::Sim;
 use crate::story::StoryCommand;
+use crate::support::SupportCommand;
 
 /// A leaderless replicated key-value store with a consistency level on every request.
 ///
@@ -94,6 +95,7 @@ pub(crate) enum Command {
     Status(StatusCommand),
     Slow(SlowCommand),
     Top(TopCommand),
+    SupportBundle(SupportCommand),
     #[command(visible_alias = "repair")]
     Sync(SyncCommand),
     Scrub(ScrubCommand),

@@ -57,6 +57,7 @@ mod repair;
 mod server;
 mod sim;
 mod story;
+mod support;
 
 use args::globals::{Globals, Output};
 use args::refusal::Refusal;
@@ -127,6 +128,7 @@ fn run(command: Command, globals: &Globals) -> Result<ExitCode, CliError> {
         Command::Quota(command) => with_runtime(admission::quota(&command, globals)),
         Command::Slow(command) => with_runtime(activity::slow(&command, globals)),
         Command::Top(command) => with_runtime(activity::top(&command, globals)),
+        Command::SupportBundle(command) => with_runtime(support::run(&command, globals)),
         Command::Audit(_) => with_runtime(admission::audit(globals)),
         Command::Cert(command) => admission::cert(&command, globals),
         Command::Backup(command) => with_runtime(backup::run(&command, globals)),

@@ -12,6 +12,7 @@ pub(crate) mod config;
 pub(crate) mod diagnostics;
 mod logging;
 pub(crate) mod planted;
+mod recent_log;
 mod reload;
 pub(crate) mod settings;
 mod standalone;

@@ -35,6 +35,7 @@ pub use self::error::{BucketError, BucketProblem};
 use crate::bucket::Bucket;
 use crate::client::Client;
 use crate::error::Error;
+use crate::net::conditions::Limit;
 use crate::net::topology::{LinkSettings, Snapshot};
 use crate::operation::Settings;
 use crate::operation::clock::DEADLINE_MAX;
@@ -188,7 +189,8 @@ struct Request {
 
 impl Request {
     fn new(client: &Client, bucket: &str) -> Self {
-        let deadline = client.default_bucket().settings.deadline.max(AGREE_WITHIN);
+        let deadline = client.default_bucket().settings.deadline.map(|it| it.max(AGREE_WITHIN));
+        let deadline = client.inner.link_settings.time_for(deadline);
         Self { client: client.clone(), bucket: bucket.to_owned(), deadline, key: None }
     }
 
@@ -270,7 +272,8 @@ impl<'a> Operator<'a> {
             (inner.snapshot.load(), LinkSettings { class: Class::Operator, ..inner.link_settings.clone() });
         let snapshot = Snapshot::new(((*known.topology).clone(), (*known.regions).clone()), &settings, None)
             .expect("the client routes by the same topology");
-        let client = Client::new(snapshot, (inner.options, settings), None, Settings::new(ANSWER_WITHIN));
+        let client =
+            Client::new(snapshot, (inner.options, settings), None, Settings::new(Limit::Default(ANSWER_WITHIN)));
         let until = Instant::now() + request.deadline.min(DEADLINE_MAX);
         Ok(Self { request, name, client, until, outcome: Outcome::NotApplied, failed: Vec::new() })
     }

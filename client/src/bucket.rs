@@ -119,8 +119,20 @@ impl Bucket {
     /// The total deadline of operations made through this value that name none.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.settings.deadline = deadline;
+        self.settings.set_deadline(deadline);
         self
+    }
+
+    /// Returns the time that an operation gets if it begins now.
+    pub(crate) fn time_allowed(&self) -> Duration {
+        self.inner.link_settings.time_for(self.settings.deadline)
+    }
+
+    /// For gateways: see [`Client::stretched`](crate::Client::stretched).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stretched(&self, wait: Duration) -> Duration {
+        self.inner.link_settings.time_for(crate::net::conditions::Limit::Default(wait))
     }
 
     /// Every read through this value makes one value of siblings so: gets, batches, scans, watches, the feed and
@@ -313,7 +325,7 @@ impl Bucket {
     /// through this handle.
     #[doc(hidden)]
     pub async fn merges_commands(&self) -> Result<bool, Error> {
-        let found = self.inner.bucket(&self.name, self.inner.clock.budget(self.settings.deadline)).await;
+        let found = self.inner.bucket(&self.name, self.inner.budget(self.settings.deadline)).await;
         let (snapshot, info) = found.map_err(|reason| self.target("").invalid(Verb::Edit, None, reason))?;
         Ok(self.settings.level_of_commands(&info, &snapshot.regions) != Level::Linearizable)
     }

@@ -23,6 +23,7 @@ use tokio::time::timeout;
 use crate::client::Client;
 use crate::error::{ConnectError, FailedSeed, SeedError};
 use crate::kv::resolver::Resolver;
+use crate::net::conditions::{self, Limit};
 use crate::net::link::Channel;
 use crate::net::topology::{InvalidTopology, LinkSettings, Snapshot};
 use crate::operation::Settings;
@@ -57,8 +58,8 @@ pub struct ClientBuilder {
     level: Option<ScopedLevel>,
     resolver: Option<Resolver>,
     region: Option<Region>,
-    deadline: Duration,
-    connect_timeout: Duration,
+    deadline: Limit,
+    connect_timeout: Limit,
     attempts: AttemptOptions,
     hedging: Option<bool>,
     affinity: bool,
@@ -79,8 +80,8 @@ impl Default for ClientBuilder {
             level: None,
             resolver: None,
             region: None,
-            deadline: Duration::from_secs(2),
-            connect_timeout: Duration::from_millis(500),
+            deadline: Limit::DEADLINE,
+            connect_timeout: Limit::Default(Duration::from_millis(500)),
             attempts: AttemptOptions::default(),
             hedging: None,
             affinity: false,
@@ -140,10 +141,11 @@ impl ClientBuilder {
         self
     }
 
-    /// The total deadline of operations that name none, 2 s by default. At most [`crate::DEADLINE_MAX`].
+    /// The total deadline of operations that name none. At most [`crate::DEADLINE_MAX`]. The default is 2 s, or 16
+    /// round trips between the nodes if that is longer.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.deadline = deadline;
+        self.deadline = Limit::Given(deadline);
         self
     }
 
@@ -151,7 +153,7 @@ impl ClientBuilder {
     /// slowest round trip times three, and below the silence after which a further coordinator is asked.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
-        self.connect_timeout = timeout;
+        self.connect_timeout = Limit::Given(timeout);
         self
     }
 
@@ -273,7 +275,7 @@ impl ClientBuilder {
         let files = Files { authority, certificate: self.certificate.clone(), node: None };
         self.network = Arc::new(Tls::open(files, Arc::clone(&self.network)).map_err(Box::new)?);
         if self.login.is_some() {
-            self.connect_timeout += PASSWORD_TIME;
+            self.connect_timeout = self.connect_timeout.map(|it| it + PASSWORD_TIME);
         }
         Ok(())
     }
@@ -308,6 +310,7 @@ impl ClientBuilder {
             login: self.login.clone(),
             network,
             connect_timeout: self.connect_timeout,
+            conditions: Arc::default(),
             clock,
             time: Arc::new(ClusterTime::new(clock)),
             local,
@@ -331,14 +334,19 @@ impl ClientBuilder {
         settings: &LinkSettings,
     ) -> Result<(Channel, Welcome, (Topology, Regions)), SeedError> {
         let (channel, welcome) = Channel::open(address, self.cluster.as_deref(), settings).await?;
-        let topology = timeout(self.connect_timeout, Box::pin(channel.topology(self.connect_timeout)));
-        let (topology, ()) = tokio::join!(topology, Box::pin(settings.time.ask(&channel, self.connect_timeout)));
+        let within = settings.time_for(self.connect_timeout);
+        let (topology, (), report) = tokio::join!(
+            timeout(within, Box::pin(channel.topology(within))),
+            Box::pin(settings.time.ask(&channel, within)),
+            Box::pin(conditions::ask(&channel, within))
+        );
+        report.inspect(|report| settings.conditions.note(report));
         match topology {
             Ok(Ok((topology, _))) if topology.cluster != welcome.cluster => {
                 Err(InvalidTopology::OtherCluster { expected: welcome.cluster, found: topology.cluster }.into())
             }
             Ok(Ok(topology)) => Ok((channel, welcome, topology)),
-            Err(_) | Ok(Err(RpcError::DeadlineExceeded)) => Err(SeedError::Silent { after: self.connect_timeout }),
+            Err(_) | Ok(Err(RpcError::DeadlineExceeded)) => Err(SeedError::Silent { after: within }),
             Ok(Err(RpcError::Shutdown | RpcError::Send(_) | RpcError::Channel(_) | RpcError::Server(_))) => {
                 Err(SeedError::Broken)
             }

@@ -22,12 +22,12 @@ use quorate_protocol::client::unsettled::UnknownWrites;
 use quorate_protocol::membership::layout::{Layout, LayoutRefusal, Regions, UpgradeBlocker, View};
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::transaction::votes::KeyName;
-use quorate_protocol::{BucketId, BucketProperties, ClientId, ProtocolVersion};
+use quorate_protocol::{BucketId, BucketProperties, ClientId, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, Ring};
 use quorate_rpc::activity::Activity;
 use quorate_rpc::kv::{
-    Act, ConfirmRequest, Doors, LayoutRequest, MoveProgress, NotChanged, PartitionStatus, ScopedDoors, Sibling, Status,
-    Topology,
+    Act, ConfirmRequest, Diagnostics, Doors, LayoutRequest, LinkReport, MoveProgress, NotChanged, PartitionStatus,
+    ScopedDoors, Sibling, Status, Topology,
 };
 use rand::seq::IteratorRandom;
 use tarpc::client::RpcError;
@@ -39,6 +39,7 @@ use crate::bucket::Bucket;
 use crate::builder::ClientBuilder;
 use crate::error::{ConnectError, Error, Subject, Unreached, Verb};
 use crate::kv::watch::WATCHES_MAX;
+use crate::net::conditions::{self, Limit};
 use crate::net::link::{Channel, Link, LinkError, TopologyError, call_context};
 use crate::net::topology::{LinkSettings, REFRESH_WAIT, Snapshot};
 use crate::operation::clock::{Budget, Clock, micros};
@@ -48,6 +49,9 @@ use crate::transaction::commit::UnknownTransactions;
 
 /// Time-out for confirming operations to a node.
 const CONFIRMED_WITHIN: Duration = Duration::from_millis(100);
+
+/// How often a client that has operations asks about the links between the nodes, in microseconds.
+const LINKS_EVERY: u64 = 1_000_000;
 
 /// A client of one cluster. Clones share everything: connections, what is known of the nodes, and the client id that
 /// writes carry.
@@ -85,6 +89,8 @@ pub(crate) struct Inner {
     /// Tick of the last refresh that an operation caused; zero before the first.
     refreshed_at: AtomicU64,
     refreshing: tokio::sync::Mutex<()>,
+    /// The tick from which an operation asks about the links between the nodes again.
+    links_due: AtomicU64,
     client: ClientId,
     /// The user who has logged in. Nodes accept only operation ids of that user.
     pub(crate) user: Option<UserName>,
@@ -135,6 +141,7 @@ impl Client {
             link_settings,
             snapshot: ArcSwap::from_pointee(snapshot),
             refreshed_at: AtomicU64::new(0),
+            links_due: AtomicU64::new(LINKS_EVERY),
             refreshing: tokio::sync::Mutex::new(()),
             client,
             user: user.cloned(),
@@ -382,6 +389,31 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
+    /// Returns a node's report on the links between the nodes. A node of an earlier release gives `None`.
+    ///
+    /// # Errors
+    /// As [`Client::status_of`].
+    pub async fn links_of(&self, node: NodeId) -> Result<Option<LinkReport>, Error> {
+        let ask = async |channel: Arc<Channel>, left| match channel.version < ProtocolVersion::V21 {
+            true => Ok(None),
+            false => channel.calls.links(call_context(left)).await.map(Some),
+        };
+        self.ask(Verb::Status, node, ask).await
+    }
+
+    /// Returns a node's settings and recent log lines. A node of an earlier release gives `None`. Needs an operator
+    /// client, and the right `admin:*`.
+    ///
+    /// # Errors
+    /// As [`Client::status_of`]. The answer may be a refusal, too.
+    pub async fn diagnostics_of(&self, node: NodeId) -> Result<Option<Result<Diagnostics, Failure>>, Error> {
+        let ask = async |channel: Arc<Channel>, left| match channel.version < ProtocolVersion::V21 {
+            true => Ok(None),
+            false => channel.calls.diagnostics(call_context(left)).await.map(Some),
+        };
+        self.ask(Verb::Status, node, ask).await
+    }
+
     /// The layout that a node knows. Needs an operator client.
     ///
     /// # Errors
@@ -442,9 +474,16 @@ impl Client {
         };
         let mut client = self.clone();
         if self.regions().names().len() > 1 {
-            client.settings.deadline = self.settings.deadline.max(Duration::from_secs(15));
+            client.settings.deadline = self.settings.deadline.map(|it| it.max(Duration::from_secs(15)));
         }
         client.ask(Verb::Status, node, ask).await
+    }
+
+    /// For gateways: returns the length of a default wait, which grows with the round trip between the nodes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stretched(&self, wait: Duration) -> Duration {
+        self.inner.link_settings.time_for(Limit::Default(wait))
     }
 
     /// Tells the nodes which of this client's writes they no longer need to remember. The client tells them anyway, a
@@ -462,7 +501,7 @@ impl Client {
         node: NodeId,
         call: impl AsyncFnOnce(Arc<Channel>, Duration) -> Result<A, RpcError>,
     ) -> Result<A, Error> {
-        let budget = self.inner.clock.budget(self.settings.deadline);
+        let budget = self.inner.budget(self.settings.deadline);
         let operation = Box::new(operation(verb, Subject::Node(node), DEFAULT_BUCKET, None));
         let Some(link) = self.inner.snapshot.load().links.get(&node).cloned() else {
             return Err(Error::UnknownNode { operation });
@@ -472,7 +511,8 @@ impl Client {
             Ok(Ok(channel)) => channel,
             Ok(Err(error)) => return Err(Error::Unreachable { operation, nodes: vec![Unreached { node, error }] }),
             Err(_elapsed) => {
-                let error = Arc::new(LinkError::TimedOut { after: self.settings.deadline });
+                let error =
+                    Arc::new(LinkError::TimedOut { after: self.inner.link_settings.time_for(self.settings.deadline) });
                 return Err(Error::Unreachable { operation, nodes: vec![Unreached { node, error }] });
             }
         };
@@ -511,7 +551,7 @@ impl Inner {
             && let Some(channel) =
                 self.snapshot.load().links.values().filter_map(|link| link.live()).choose(&mut rand::rng())
         {
-            let (time, within) = (Arc::clone(time), *connect_timeout);
+            let (time, within) = (Arc::clone(time), self.link_settings.time_for(*connect_timeout));
             runtime.spawn(async move { time.ask(&channel, within).await });
         }
         time.now_ms(local.as_ref().and_then(|node| node.time()))
@@ -545,6 +585,34 @@ impl Inner {
             // A lost confirmation only costs the node some space, for some seconds.
             let _ = channel.calls.confirm(call_context(CONFIRMED_WITHIN), ConfirmRequest { client, confirmed }).await;
         }
+    }
+
+    /// Asks two nodes about the links between the nodes, in the background, unless that was done a moment ago. A slow
+    /// node does not know that it is the slow one.
+    pub(crate) fn check_links_soon(self: &Arc<Self>, now: Tick) {
+        let due = self.links_due.load(Ordering::Relaxed);
+        let claim =
+            || self.links_due.compare_exchange(due, now.after(LINKS_EVERY).0, Ordering::Relaxed, Ordering::Relaxed);
+        if now.0 < due || self.link_settings.local.is_some() || claim().is_err() {
+            return;
+        }
+        let inner = Arc::clone(self);
+        tokio::spawn(async move {
+            let (snapshot, settings) = (inner.snapshot.load_full(), &inner.link_settings);
+            let channels = snapshot.links.values().filter_map(|link| link.live()).choose_multiple(&mut rand::rng(), 2);
+            let within = settings.time_for(settings.connect_timeout);
+            for report in join_all(channels.iter().map(|it| conditions::ask(it, within))).await.into_iter().flatten() {
+                settings.conditions.note(&report);
+                let until = inner.clock.now().after(3 * LINKS_EVERY);
+                report
+                    .slow
+                    .iter()
+                    .map(|(node, _)| node)
+                    .chain(&report.half_connected)
+                    .filter_map(|node| snapshot.links.get(node))
+                    .for_each(|it| it.health.impaired(until));
+            }
+        });
     }
 
     /// Refreshes the topology in the background, unless that was done a moment ago.

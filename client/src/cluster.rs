@@ -16,6 +16,6 @@ pub use quorate_protocol::membership::layout::{
 pub use quorate_protocol::membership::protocol_version::Versions;
 pub use quorate_ring::{Copies, Headroom, Member, Partitions, Ring, RingSpec, Weight, Zone};
 pub use quorate_rpc::activity::{Activity, ShownKey, SlowRequest};
-pub use quorate_rpc::kv::{Act, LayoutRequest, Local, MoveProgress, PeerStatus, PeerTrouble};
+pub use quorate_rpc::kv::{Act, Diagnostics, LayoutRequest, LinkReport, Local, MoveProgress, PeerStatus, PeerTrouble};
 pub use quorate_rpc::net::Network;
 pub use quorate_rpc::proof::Proof;

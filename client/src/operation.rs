@@ -27,6 +27,7 @@ use crate::client::Inner;
 use crate::error::{Error, Operation, Subject, Verb};
 use crate::kv::resolver::Resolver;
 use crate::kv::token::Token;
+use crate::net::conditions::Limit;
 use crate::net::routing;
 use crate::net::topology::Snapshot;
 use crate::operation::clock::Budget;
@@ -49,7 +50,7 @@ pub(crate) struct Settings {
     /// The level that was set before an option made the write linearizable, if that level needs more than consensus
     /// gives.
     raised_from: Option<ScopedLevel>,
-    pub(crate) deadline: Duration,
+    pub(crate) deadline: Limit,
     pub(crate) session: Option<Session>,
     /// The only node that is asked, if one was named.
     pub(crate) via: Option<NodeId>,
@@ -65,7 +66,7 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Settings that name nothing but a deadline.
-    pub(crate) fn new(deadline: Duration) -> Self {
+    pub(crate) fn new(deadline: Limit) -> Self {
         Self {
             level: None,
             scope: Scope::Cluster,
@@ -79,6 +80,11 @@ impl Settings {
             drafts: None,
             resolver: None,
         }
+    }
+
+    /// Sets the deadline that the caller has given.
+    pub(crate) fn set_deadline(&mut self, deadline: Duration) {
+        self.deadline = Limit::Given(deadline);
     }
 
     /// Sets level and scope.
@@ -270,7 +276,7 @@ impl Target {
         (verb, op): (Verb, OpId),
         budget: Budget,
     ) -> Result<(), Error> {
-        let settings = Settings { via: self.settings.via, ..Settings::new(budget.total_left()) };
+        let settings = Settings { via: self.settings.via, ..Settings::new(Limit::Given(budget.total_left())) };
         let bucket = Bucket { inner: Arc::clone(&self.inner), name: Arc::clone(&self.bucket), settings };
         barrier::until_shown(bucket, &self.key, level, budget).await.map_err(|error| {
             let write =
@@ -338,6 +344,11 @@ pub(crate) fn check_level(level: Option<Level>, access: Access, info: &BucketPro
 }
 
 impl Inner {
+    /// Begins an operation with this deadline.
+    pub(crate) fn budget(&self, deadline: Limit) -> Budget {
+        self.clock.budget(self.link_settings.time_for(deadline))
+    }
+
     /// Fast path for a read that the node in this process coordinates. That node answers by the deadline, and a read
     /// has no effect, so it needs no timers and no record of attempts. On `None`, the caller sends it as usual.
     pub(crate) async fn read_here<R: KeyRead>(
@@ -395,6 +406,7 @@ impl Inner {
         via: Option<NodeId>,
         budget: Budget,
     ) -> Driven<R::Reply> {
+        self.check_links_soon(budget.started);
         let (draw, level) = (rand::random(), request.level().unwrap_or(info.level.into()));
         let mut candidates = via.map(|node| vec![snapshot.link(node)]).unwrap_or_else(|| {
             let (replicas, others) = snapshot.placed(info, partition, level.scope().region());
@@ -412,7 +424,8 @@ impl Inner {
             // A remote coordinator needs the local replicas too, even the replicas that failed lately.
             candidates.sort_by_key(|link| snapshot.regions.of(link.node) != Some(region));
         }
-        let is_far = snapshot.is_far(candidates[0].node, level);
+        let is_far = snapshot.is_far(candidates[0].node, level)
+            || (snapshot.regions.is_empty() && self.link_settings.round_trip_micros() > 0);
         let driven = drive((request, info.level, is_far), &candidates, self, budget, draw, None).await;
         let receipt = driven.result.as_ref().ok().and_then(R::receipt);
         // A failure carries no ring epoch, and a stale ring may have caused it.

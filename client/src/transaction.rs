@@ -291,7 +291,7 @@ pub(crate) struct Tries<'a> {
 
 impl<'a> Tries<'a> {
     pub(crate) fn new(bucket: &'a Bucket) -> Self {
-        let (budget, since_ms) = (bucket.inner.clock.budget(bucket.settings.deadline), bucket.inner.now_ms());
+        let (budget, since_ms) = (bucket.inner.budget(bucket.settings.deadline), bucket.inner.now_ms());
         Self { bucket, budget, since_ms, conflicts: 0, began: Instant::now() }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_client::Error;
+use quorate_client::{Client, Error};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
@@ -34,7 +34,7 @@ impl<T> Cached<T> {
     }
 }
 
-/// A node's response. None if it fails or takes longer than [`ASK_WITHIN`].
-pub(crate) async fn with_timeout<T>(answer: impl Future<Output = Result<T, Error>>) -> Option<T> {
-    timeout(ASK_WITHIN, answer).await.ok()?.ok()
+/// A node's response. None if it fails or takes longer than [`ASK_WITHIN`], which grows in a far network.
+pub(crate) async fn with_timeout<T>(client: &Client, answer: impl Future<Output = Result<T, Error>>) -> Option<T> {
+    timeout(client.stretched(ASK_WITHIN), answer).await.ok()?.ok()
 }

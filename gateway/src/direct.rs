@@ -1,15 +1,15 @@
 //! Direct reads: a gateway asks its own node, without a client, a context or a receipt.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_client::{Error, Operation, Outcome, Reason, ScopedLevel, Subject, Verb};
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::failure::Failure;
+use quorate_protocol::client::deadlines::DEFAULT_MICROS;
 use quorate_protocol::{BucketId, BucketName};
 use quorate_rpc::kv::{Local, ReadRequest};
 use quorate_server::{Newest, Running};
-
-/// The default deadline of a client, in microseconds.
-const DEADLINE: u64 = 2_000_000;
 
 /// A read of the newest value of a key.
 pub(crate) struct DirectRead<'a> {
@@ -26,8 +26,8 @@ impl DirectRead<'_> {
     /// over, with its retries and its errors.
     pub(crate) async fn run(&self, node: &Running) -> Result<Option<Newest>, Error> {
         let &Self { principal, bucket, key, level, outlines } = self;
-        let request =
-            ReadRequest { bucket, key: key.clone(), level, seen: None, micros_left: DEADLINE, shows_newest: true };
+        let micros_left = node.stretched(Duration::from_micros(DEFAULT_MICROS)).as_micros() as u64;
+        let request = ReadRequest { bucket, key: key.clone(), level, seen: None, micros_left, shows_newest: true };
         match node.read_newest(principal, request, outlines).await {
             Err(failure @ Failure { reason: Reason::TimedOut { .. } | Reason::Held, .. }) => {
                 Err(self.failed(node, failure))

@@ -42,7 +42,7 @@ pub async fn region_links(client: &Client, statuses: &[Status]) -> Vec<RegionLin
 async fn report(client: &Client, status: &Status) -> Report {
     let reached = status.peers.iter().filter(|peer| peer.up);
     let rtt_micros = reached.filter_map(|peer| Some((peer.node, peer.rtt_micros?))).collect();
-    let lag_ms = with_timeout(client.lag(status.node)).await.unwrap_or_default();
+    let lag_ms = with_timeout(client, client.lag(status.node)).await.unwrap_or_default();
     Report { node: status.node, rtt_micros, lag_ms }
 }
 

@@ -479,11 +479,13 @@ pub struct Detail<'a> {
     pub bytes: usize,
     /// The transaction, if the request is one, and the time when it left the admission queue.
     pub transaction: Option<(&'a Transaction, Tick)>,
+    /// The replica to which the request was forwarded.
+    pub forwarded_to: Option<NodeId>,
 }
 
 impl<'a> Detail<'a> {
     pub(crate) fn new(keyspace: BucketId, key: &'a [u8], receipt: Option<&'a Receipt>) -> Self {
-        Self { keyspace, key, receipt, found: None, bytes: 0, transaction: None }
+        Self { keyspace, key, receipt, found: None, bytes: 0, transaction: None, forwarded_to: None }
     }
 }
 

@@ -117,6 +117,9 @@ pub enum TaskRequest {
     Holds(Sighting),
     /// Asks for the peer's report on its own peers and its disk.
     View,
+    /// Asks which of these peers, which the sender misses, the receiver reaches well; the response is `Reached`. The
+    /// number says how many live peers the sender misses.
+    Misses(#[serde(deserialize_with = "at_most::<_, _, NODES_MAX>")] Vec<NodeId>, u8),
 }
 
 /// A request about the pages of one key.
@@ -167,7 +170,7 @@ impl TaskRequest {
                 ProtocolVersion::V19
             }
             Self::Resolve(..) | Self::Poll(_) | Self::Changes(_) | Self::RangeTo(..) => ProtocolVersion::V20,
-            Self::Witness(_) | Self::Holds(_) | Self::View => ProtocolVersion::V21,
+            Self::Witness(_) | Self::Holds(_) | Self::View | Self::Misses(..) => ProtocolVersion::V21,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19

@@ -12,6 +12,7 @@
 //! - [`watch`]: watches on keys.
 
 pub mod cluster_time;
+pub mod deadlines;
 pub mod hedging;
 pub mod idempotency;
 pub mod op_ids;

@@ -280,6 +280,9 @@ defects! {
         "The cluster drains a member although many members are down."
     ReturnUndoesDrain "return-undoes-drain"
         "The cluster gives its share back to a member that an operator has drained."
+    // Availability.
+    ImpairedNotAvoided "impaired-not-avoided"
+        "A node forwards requests to a peer that is slow or half connected, although a healthy replica is there."
     // Data directories.
     OldCopyAccepted "old-copy-accepted"
         "A peer accepts a node that comes back with an older copy of its data directory."

@@ -37,7 +37,8 @@ class _Client(Values[Mode, Value, bytes]):
 
         `seeds` are addresses of nodes, `host:port`; one that answers is enough. The default is QUORATE_CLUSTER, or
         else the addresses of `quorate demo`. `level` replaces each bucket's default level. `timeout` is the time for
-        one operation with all its retries: by default 2 s, and 15 s for `create_bucket` and `enable_feed`. `region` is
+        one operation with all its retries: by default 2 s, and 15 s for `create_bucket` and `enable_feed`; both
+        defaults grow if the nodes are far apart. `region` is
         where this program runs.
 
         `resolve` makes one value of siblings in every read: `"newest"`, or a function that merges a list of values.

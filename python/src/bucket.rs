@@ -31,7 +31,7 @@ use crate::transaction::{self, Change, Transaction};
 /// Most items of a scan or a collection that one wait takes.
 pub(crate) const SCANNED_AT_ONCE: usize = 256;
 
-/// The time for an operation, unless the program names one.
+/// The time for an operation in a near network, unless the program names one.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The id of an earlier call that this one retries.
@@ -90,7 +90,7 @@ impl Bucket {
             let bucket = client.await.map_err(|failure| failure.of_unsent_retry(op))?.bucket(&name);
             let bucket = bucket
                 .with(level, |it, level| it.at(level.0))
-                .deadline(timeout.map_or(TIMEOUT, |it| it.0))
+                .with(timeout, |it, timeout| it.deadline(timeout.0))
                 .with(session, |it, session| it.session(&session))
                 .with(fence, |it, fence| it.fence(fence.0))
                 .with(via, |it, via| it.via(via.0));

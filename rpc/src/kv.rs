@@ -290,6 +290,28 @@ pub struct TimeBounds {
     pub latest_ms: u64,
 }
 
+/// A node's report on the links between the nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LinkReport {
+    /// The longest round trip to a healthy peer, in microseconds; 0 if all peers are near.
+    pub round_trip_micros: u64,
+    /// The peers that take many times as long as the others, each with its round trip in microseconds.
+    pub slow: Vec<(NodeId, u64)>,
+    /// The members that miss a peer that other members reach well.
+    pub half_connected: Vec<NodeId>,
+}
+
+/// The part of a support bundle that no other call gives. It holds no secret, key or value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Diagnostics {
+    /// The settings with which the node was started, as TOML.
+    pub settings: String,
+    /// The settings that the node read at its last reload. Only some of them apply without a restart.
+    pub reloaded: Option<String>,
+    /// The recent lines of the log, the oldest first, each with its line feed.
+    pub log: Vec<String>,
+}
+
 /// A node in the caller's own process. It takes the calls of [`KeyValue`] without a connection.
 pub trait Local: std::fmt::Debug + Send + Sync {
     /// Returns the node's id.
@@ -299,6 +321,10 @@ pub trait Local: std::fmt::Debug + Send + Sync {
     /// Returns the node's bounds on the time of day, like [`KeyValue::time`].
     fn time(&self) -> Option<TimeBounds> {
         None
+    }
+    /// Returns [`LinkReport::round_trip_micros`].
+    fn round_trip_micros(&self) -> u64 {
+        0
     }
     /// Returns the topology, which a client needs to route requests.
     fn topology(&self) -> Topology;
@@ -403,6 +429,12 @@ pub trait KeyValue {
     /// Returns the node's report on its peers and its disk, from which healing decides. Only operators may ask. Since
     /// version 21.
     async fn view() -> Option<View>;
+
+    /// Returns the state of the links between the nodes, as this node sees them. Since version 21.
+    async fn links() -> LinkReport;
+
+    /// Returns the node's settings and recent log lines. Only administrators may ask. Since version 21.
+    async fn diagnostics() -> Result<Diagnostics, Failure>;
 }
 
 impl KeyValueRequest {

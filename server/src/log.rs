@@ -19,7 +19,12 @@ const BYTES_MAX: usize = 4 << 20;
 /// How long a process that ends waits for a stderr that takes no line.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 
+/// The number of lines that are kept for a support bundle, and the most characters of each.
+const RECENT_MAX: usize = 1_000;
+const RECENT_CHARS_MAX: usize = 1_000;
+
 static QUEUE: Queue = Queue::new();
+static RECENT: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 
 /// The writer for a `tracing` subscriber, which passes each line in one call.
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +61,23 @@ pub fn write(line: Vec<u8>) {
 /// Waits until the queued lines are written. Returns false if stderr has not taken them within two seconds.
 pub fn flush() -> bool {
     QUEUE.flush(FLUSH_WITHIN)
+}
+
+/// Keeps a line, with its line feed, for a support bundle. The line must hold no secret, key or value.
+pub fn remember(mut line: String) {
+    if let Some((end, _)) = line.char_indices().nth(RECENT_CHARS_MAX) {
+        line.replace_range(end.., "\n");
+    }
+    let mut recent = RECENT.lock();
+    if recent.len() == RECENT_MAX {
+        recent.pop_front();
+    }
+    recent.push_back(line);
+}
+
+/// Returns the last lines that were given to [`remember`], the oldest first.
+pub fn recent() -> Vec<String> {
+    RECENT.lock().iter().cloned().collect()
 }
 
 /// The number of lines that were lost since the process started.

@@ -89,9 +89,18 @@ pub(crate) struct Answered<'a> {
 impl Answered<'_> {
     /// Describes the phases in which the request spent its time.
     pub(crate) fn phases(&self) -> String {
-        let (Detail { receipt, transaction, .. }, mut phases) = (self.detail, Vec::new());
+        let (Detail { receipt, transaction, forwarded_to, .. }, mut phases) = (self.detail, Vec::new());
         let queued = transaction.map(|(_, admitted)| admitted.since(self.begun));
         let queued = queued.or(receipt.map(|it| self.micros.saturating_sub(it.micros))).unwrap_or(0);
+        if let Some(replica) = forwarded_to {
+            // The receipt has the times from that replica to the others. Its own slow links would make them look slow.
+            return match receipt {
+                Some(it) => {
+                    format!("forwarded to {replica}: {} on the way, {} there", Micros(queued), Micros(it.micros))
+                }
+                None => format!("forwarded to {replica}: {} until it failed", Micros(self.micros)),
+            };
+        }
         phases.extend((queued > self.micros / 10).then(|| format!("queued {}", Micros(queued))));
         let rest = Micros(self.micros.saturating_sub(queued));
         phases.extend(transaction.map(|(it, _)| format!("votes of {} keys {rest}", it.keys.iter().count())));

@@ -63,6 +63,8 @@ pub(crate) struct Server {
     /// Held while a password is hashed.
     pub(crate) hashing: Arc<Mutex<()>>,
     pub(crate) audit: Audit,
+    /// The settings that the last reload has read, as TOML.
+    pub(crate) reloaded: parking_lot::Mutex<Option<String>>,
     /// The addresses of this node's gateways.
     pub(crate) doors: ScopedDoors,
     pub(crate) links: Arc<Links>,
@@ -117,6 +119,7 @@ impl Server {
         self.spawn(|server| async move { retention::run(&server.node).await });
         self.spawn(|server| async move { sync::poll::schedule::run(&server.node).await });
         self.spawn(|server| async move { server.keep_monitoring().await });
+        self.spawn(|server| async move { quorate_node::membership::impairment::run(&server.node).await });
         self.spawn(|server| async move { lag::run(&server.node).await });
         self.spawn(|server| async move { scrub::repair_damage(&server.node).await });
     }

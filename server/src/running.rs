@@ -172,6 +172,7 @@ impl Running {
     /// Applies the settings of `config` that can change while the node runs, see `can_change`.
     pub fn reconfigure(&self, config: &Config) {
         let (server, wanted) = (&self.0.server, Sizes::of(config).clients);
+        *server.reloaded.lock() = Some(config.render());
         server.node.env.monitor.configure(&config.monitor);
         server.node.env.tracer.configure(&config.trace, server);
         server.node.in_flight.set_limit(config.node.requests_in_flight_max);
@@ -323,9 +324,15 @@ impl Running {
         Box::pin(async move {
             let node = &self.0.server.node;
             node.version_with(peer).filter(|version| *version >= ProtocolVersion::V19)?;
-            let response = node.env.ask(peer, TaskRequest::Gateway(message), within.as_micros() as u64).await;
+            let response =
+                node.env.ask(peer, TaskRequest::Gateway(message), node.stretched(within.as_micros() as u64)).await;
             if let Ok(TaskResponse::Gateway(answer)) = response { Some(answer) } else { None }
         })
+    }
+
+    /// Returns the length of a default wait, which grows with the round trip between the nodes.
+    pub fn stretched(&self, wait: Duration) -> Duration {
+        Duration::from_micros(self.0.server.node.stretched(crate::clock::micros(wait)))
     }
 
     /// Whether a member is up. This node always is.
@@ -470,6 +477,10 @@ impl Local for Running {
 
     fn time(&self) -> Option<TimeBounds> {
         self.0.time_bounds()
+    }
+
+    fn round_trip_micros(&self) -> u64 {
+        self.0.server.node.peers.round_trip_micros()
     }
 
     fn topology(&self) -> Topology {

@@ -346,6 +346,7 @@ pub(crate) fn open(
         tls: None,
         layout_changes: Arc::new(Semaphore::new(LAYOUT_CHANGES_MAX)),
         hashing: Arc::default(),
+        reloaded: None.into(),
         audit: if disk.is_some() { Audit::default() } else { Audit::in_directory(&config.node.data_dir) },
         connections: Connections::new(shares.clients, members, sizes.requests / 2, Arc::clone(&metrics)),
         faults: FaultTable::new(options.initial_faults),

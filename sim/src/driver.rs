@@ -386,6 +386,9 @@ impl Node {
             self.spawn(async |node| coordinator::relay::run(node).await);
             self.spawn(async |node| lag::run(node).await);
         }
+        if options.judges_availability() {
+            self.spawn(async |node| quorate_node::membership::impairment::run(node).await);
+        }
         if options.traffic.has_feed() {
             self.spawn(async |node| quorate_node::replica::change_log::retention::run(node).await);
             self.spawn(async |node| sync::poll::schedule::run(node).await);

@@ -30,7 +30,7 @@ pub struct Violation {
 
 /// The kinds of violation that a history alone does not show. Either the error is in neither an answer nor a replica's
 /// final state, or values must be read as sets and counters to see it.
-const BEYOND_HISTORY: [&str; 68] = [
+const BEYOND_HISTORY: [&str; 69] = [
     "retry-left-sibling",
     "feed-skipped",
     "feed-went-back",
@@ -72,6 +72,7 @@ const BEYOND_HISTORY: [&str; 68] = [
     "handoff-incomplete",
     "not-healed",
     "not-moved",
+    "unavailable",
     "not-replaced",
     "healed-wrongly",
     "layouts-diverge",

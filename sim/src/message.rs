@@ -408,6 +408,7 @@ fn show_question(question: &TaskRequest) -> String {
         TaskRequest::Prints(..) => "keys?".to_owned(),
         TaskRequest::DiskLatency(micros) => format!("my disk takes {micros} us"),
         TaskRequest::Reached => "whom do you reach?".to_owned(),
+        TaskRequest::Misses(suspects, missed) => format!("I miss {missed}; do you reach {suspects:?}?"),
         TaskRequest::View => "whom do you reach, and since when?".to_owned(),
     }
 }

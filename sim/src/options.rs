@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use quorate_protocol::Defect;
-use quorate_protocol::ProtocolVersion;
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::options::{Awkward, Options as CoreOptions};
 use quorate_protocol::replica::record::WriteMode;
+use quorate_protocol::{Level, ProtocolVersion};
 use quorate_ring::Region;
 
 pub use self::keys::Traffic;
@@ -230,7 +230,7 @@ impl Options {
             faults.extend(racing.into_iter().filter(|kind| !limits.without.contains(kind)));
         }
         let node = variant.with_disks(node(seed, traffic));
-        Self {
+        let options = Self {
             seed,
             nodes,
             replicas,
@@ -248,7 +248,34 @@ impl Options {
             is_scripted: false,
             faults,
             limits,
+        };
+        if options.judges_availability() { options.otherwise_healthy() } else { options }
+    }
+
+    /// Takes away everything that may fail a request, except the faults of the workload `availability`.
+    fn otherwise_healthy(mut self) -> Self {
+        (self.nodes, self.replicas, self.has_moves, self.has_ring) = (5, 3, false, false);
+        (self.faults, self.chaos_micros) = (BTreeSet::new(), crate::world::availability::CHAOS_MICROS);
+        self.network =
+            NetworkOptions { delay_micros_min: 200, delay_micros_max: 1_000, ..network(self.seed, &self.faults) };
+        self.node = NodeOptions {
+            sync_micros_max: 2_000,
+            read_micros_max: 0,
+            hedge_after_micros: 30_000,
+            hedges: true,
+            ..self.node
+        };
+        self.client.deadline_micros = quorate_protocol::client::deadlines::DEFAULT_MICROS;
+        let levels = vec![Level::One, Level::Quorum];
+        for key in self.keys.iter_mut().filter(|key| !key.workload.is_linearizable()) {
+            key.levels = LevelMix { reads: levels.clone(), writes: levels.clone() };
         }
+        self
+    }
+
+    /// Whether a request that fails beside a healthy majority is a violation.
+    pub(crate) fn judges_availability(&self) -> bool {
+        self.limits.traffic == Some(Traffic::Availability)
     }
 
     /// Whether the first teller makes backups.

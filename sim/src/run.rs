@@ -184,6 +184,9 @@ fn chaos(world: &mut World) {
     if world.options.traffic.has_upgrade(world.options.seed) {
         world.plan_upgrade(begin, chaos_micros);
     }
+    if world.options.judges_availability() {
+        world.plan_impairments(begin);
+    }
     if world.options.has_regions() {
         world.plan_regions(begin, chaos_micros);
     }

@@ -8,6 +8,7 @@
 //! ```
 
 mod agenda;
+pub(crate) mod availability;
 mod bootstrap;
 #[cfg(test)]
 mod clear;
@@ -163,6 +164,8 @@ pub(crate) struct World {
     disaster: Disaster,
     /// The members that are down for so long that self-healing may drain them.
     may_be_drained: BTreeSet<NodeId>,
+    /// The times in which no request may fail.
+    promises: Vec<availability::Promise>,
     scans: Scans,
     follower: Follower,
     tellers: Tellers,
@@ -225,6 +228,7 @@ impl World {
             tally: Tally::default(),
             disaster: Disaster::default(),
             may_be_drained: BTreeSet::new(),
+            promises: Vec::new(),
             scans: Scans::default(),
             follower: Follower::default(),
             tellers: Tellers::default(),
@@ -361,6 +365,11 @@ impl World {
     }
 
     fn reach_client(&mut self, client: u8, message: Message) {
+        if let Payload::Answer { answer, .. } = &message.payload
+            && let Err(failure) = &**answer
+        {
+            self.judge_availability(message.from, failure);
+        }
         let (call, brought) = match message.payload {
             Payload::Answer { call, answer } => match call.by {
                 Caller::Teller => return self.tell((client, call.operation), Some(*answer)),

@@ -63,7 +63,7 @@ fn the_first_seeds_of_the_campaign_break_no_promise() {
 }
 
 /// How many seeds each workload runs. `make test` runs the [`FIRST_SEEDS`], and `make test-all` the others.
-const WORKLOADS: [(Traffic, u64); 17] = [
+const WORKLOADS: [(Traffic, u64); 19] = [
     (Traffic::Repair, SEEDS / 5),
     (Traffic::Membership, SEEDS),
     (Traffic::Upgrade, SEEDS / 2),
@@ -81,6 +81,8 @@ const WORKLOADS: [(Traffic, u64); 17] = [
     (Traffic::Transactions, SEEDS / 2),
     (Traffic::Log, SEEDS / 5),
     (Traffic::Backup, SEEDS / 2),
+    (Traffic::Healing, SEEDS / 5),
+    (Traffic::Availability, SEEDS / 2),
 ];
 
 const FIRST_SEEDS: u64 = 5;
@@ -119,6 +121,16 @@ fn replicas_get_what_they_missed_also_without_hints() {
 #[test]
 fn keys_move_while_clients_use_them() {
     hold(Traffic::Membership);
+}
+
+#[test]
+fn twelve_nodes_heal_down_to_four_without_an_operator() {
+    hold(Traffic::Healing);
+}
+
+#[test]
+fn no_request_fails_beside_one_broken_node() {
+    hold(Traffic::Availability);
 }
 
 #[test]

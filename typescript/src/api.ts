@@ -47,6 +47,8 @@ export type Item = {
 export type NewClient = {
   /** The first part of an operation id. Only this user may use it, at any node. */
   client: string;
+  /** The deadline of a request that names none, in milliseconds. It grows with the round trip between the nodes. */
+  deadline_ms?: number;
   /** This node's clock, in milliseconds since 1970. */
   now_ms: number;
   /** The first part of `Quorate-Delivery`. Only this process of this node runs a request with this ticket. */

@@ -194,7 +194,7 @@ export class Bucket<In = Data, Out = string> extends Keys<In, Out> {
 
   /** Runs `decide`, and commits its writes. Runs it again if a key that it has read has changed meanwhile. */
   async transaction<T>(decide: Decide<T, In, Out>, options: Omit<CallOptions, "level"> = {}): Promise<T> {
-    const { fence, timeoutMs = TIMEOUT_MS, signal } = this.#completed(options);
+    const { fence, timeoutMs = this.retries.nodes.stretched(TIMEOUT_MS), signal } = this.#completed(options);
     return transact(this.bucket(this.name, { fence }), decide, duration("timeoutMs", timeoutMs), signal);
   }
 

@@ -9,13 +9,16 @@ import { aborted, onAbort } from "./waiting.js";
 export interface ConnectOptions {
   /** It is sent over https only. */
   login?: { user: string; password: string } | { token: string };
-  /** Silence after which the next node is asked: 2,000 by default. Choose it above the slowest healthy answer. */
+  /** Silence after which the next node is asked: 2,000 by default, and more if the nodes are far apart. */
   attemptTimeoutMs?: number;
   /** In place of the global one, for example to send a client certificate. */
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
   /** Gives the W3C header of the active span. The nodes then continue its trace. */
   traceparent?: () => string | undefined;
 }
+
+/** The default deadline of nodes that are near each other. */
+const DEADLINE_MS = 2_000;
 
 export const CONNECT_OPTIONS = { login, attemptTimeoutMs: number, fetch: callback, traceparent: callback };
 
@@ -66,14 +69,16 @@ export class Answer {
 
 export class Nodes {
   readonly urls: string[];
-  readonly attemptTimeoutMs: number;
+  readonly #givenAttemptTimeoutMs?: number;
+  /** The nodes' own default deadline, which grows with the round trip between them. */
+  #deadlineMs = DEADLINE_MS;
   readonly #authorization?: string;
   readonly #fetch: ConnectOptions["fetch"];
   readonly #traceparent: ConnectOptions["traceparent"];
   #current = 0;
   #greeting?: Greeting;
 
-  constructor(urls: string | string[], { login, attemptTimeoutMs = 2_000, fetch, traceparent }: ConnectOptions) {
+  constructor(urls: string | string[], { login, attemptTimeoutMs, fetch, traceparent }: ConnectOptions) {
     this.urls = (typeof urls === "string" ? urls.split(",") : urls).map((url) => url.trim().replace(/\/+$/, ""));
     if (this.urls.length === 0 || !this.urls.every((url) => /^https?:\/\/[^\s@?#]+$/.test(url) && new URL(url))) {
       throw new NotApplied("give the HTTP addresses of one or more nodes, as in http://127.0.0.1:8400");
@@ -84,9 +89,18 @@ export class Nodes {
     const { user, password, token }: { user?: string; password?: string; token?: string } = login ?? {};
     this.#authorization =
       login && (token === undefined ? `Basic ${toBase64(`${user}:${password}`)}` : `Bearer ${token}`);
-    this.attemptTimeoutMs = duration("attemptTimeoutMs", attemptTimeoutMs);
+    if (attemptTimeoutMs !== undefined) this.#givenAttemptTimeoutMs = duration("attemptTimeoutMs", attemptTimeoutMs);
     this.#fetch = fetch;
     this.#traceparent = traceparent;
+  }
+
+  get attemptTimeoutMs(): number {
+    return this.#givenAttemptTimeoutMs ?? this.#deadlineMs;
+  }
+
+  /** The length of a default wait of `ms`, which grows with the round trip between the nodes. */
+  stretched(ms: number): number {
+    return (ms * this.#deadlineMs) / DEADLINE_MS;
   }
 
   /** The node that gets all requests, until it fails. */
@@ -105,7 +119,9 @@ export class Nodes {
     const last = url === this.current ? this.#greeting : undefined;
     if (last?.isFresh && !(last.ticket && performance.now() - last.heardAt > silentMsMax)) return last;
     const answer = await this.exchange(url, { method: "POST", path: "/v1/clients", signal }, withinMs);
-    const greeting = new Greeting(answer.json<NewClient>());
+    const client = answer.json<NewClient>();
+    this.#deadlineMs = Math.max(client.deadline_ms ?? 0, DEADLINE_MS);
+    const greeting = new Greeting(client);
     if (url === this.current) this.#greeting = greeting;
     return greeting;
   }

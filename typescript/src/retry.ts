@@ -95,7 +95,7 @@ export class Retries {
   }
 
   async #queued(call: Call): Promise<Answer> {
-    const timeoutMs = duration("timeoutMs", call.timeoutMs ?? TIMEOUT_MS);
+    const timeoutMs = duration("timeoutMs", call.timeoutMs ?? this.nodes.stretched(TIMEOUT_MS));
     // The queue's refusal would say "not applied" of an operation that may have been.
     if (call.operation !== undefined) return this.#begin(call, timeoutMs);
     const { signal } = call;

@@ -7,12 +7,14 @@ use argon2::password_hash::SaltString;
 use argon2::{Argon2, PasswordHasher};
 use clap::{Args, Subcommand};
 use quorate_client::Client;
-use quorate_protocol::admission::users::{AccessChange, AccessRefusal, Grant, User, UserName, digest};
+use quorate_protocol::admission::users::token::id as token_id;
+use quorate_protocol::admission::users::{AccessChange, AccessRefusal, Grant, User, UserName};
 use quorate_protocol::membership::layout::{Layout, LayoutChange};
 use quorate_rpc::login::SECRET_BYTES_MAX;
 use serde_json::json;
 
 use super::quota::{Limits, shown};
+use super::token;
 use crate::args::globals::{Globals, Output, operator};
 use crate::error::CliError;
 use crate::error::exit::Exit;
@@ -42,10 +44,22 @@ enum Action {
     /// Changes a user. Settings that you omit do not change.
     Set(Wanted),
     /// Prints a new token of a user, for HTTP's Bearer, Redis's AUTH or `QUORATE_TOKEN`. It is shown this once.
-    Token { name: UserName },
-    /// Revokes all tokens and certificates issued to a user so far.
+    ///
+    /// To replace a token without downtime: make a new one, hand it out, then `quorate user revoke NAME --only oldest`.
+    Token {
+        name: UserName,
+        /// The token ends after this time, such as 90d [default: never]
+        #[arg(long, value_name = "TIME", value_parser = token::lifetime)]
+        expires_in: Option<Duration>,
+    },
+    /// Lists a user's tokens, the oldest first, with their ids and expiries.
+    Tokens { name: UserName },
+    /// Revokes all tokens and certificates issued to a user so far, or one token.
     Revoke {
         name: UserName,
+        /// Ends only the token with this id, as `quorate user tokens` shows it; or the `oldest` one.
+        #[arg(long, value_name = "ID")]
+        only: Option<String>,
         /// Say what would be lost, and change nothing.
         #[arg(long)]
         dry_run: bool,
@@ -117,8 +131,16 @@ pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<Exit,
         }
         Action::Add(wanted) => set(&client, &before, &wanted, Some(User::default()), globals.output).await,
         Action::Set(wanted) => set(&client, &before, &wanted, None, globals.output).await,
-        Action::Token { name } => token(&client, &name, globals.output).await,
-        Action::Revoke { name, dry_run: true } => {
+        Action::Token { name, expires_in } => token::make((&client, &before), &name, expires_in, globals.output).await,
+        Action::Tokens { name } => token::list(&client, &before, &name, globals.output),
+        Action::Revoke { name, only: Some(id), dry_run } => {
+            let ended = token::named(&before, &name, &id)?;
+            if dry_run {
+                return output::dry_run(&format!("this ends the token {} of {name}", token_id(&ended)), globals.output);
+            }
+            token::end(&client, &name, ended, globals.output).await
+        }
+        Action::Revoke { name, dry_run: true, .. } => {
             before.changed(&LayoutChange::Access(AccessChange::Revoke(name.clone(), 0))).map_err(CliError::usage)?;
             return output::dry_run(&format!("this ends all tokens and certificates of {name}"), globals.output);
         }
@@ -138,7 +160,7 @@ pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<Exit,
     Ok(Exit::Ok)
 }
 
-fn find(layout: &Layout, name: &UserName) -> Result<User, AccessRefusal> {
+pub(super) fn find(layout: &Layout, name: &UserName) -> Result<User, AccessRefusal> {
     layout.access().users.get(name).cloned().ok_or_else(|| AccessRefusal::NoUser(name.clone()))
 }
 
@@ -185,22 +207,6 @@ fn new_password() -> Result<String, UserError> {
 /// Returns 256 random bits as hexadecimal digits.
 pub(super) fn random_digits() -> String {
     blake3::Hash::from_bytes(rand::random()).to_string()
-}
-
-async fn token(client: &Client, name: &UserName, output: Output) -> Result<(), CliError> {
-    let token = format!("{name}.{}", random_digits());
-    let change = |layout: &Layout| {
-        let mut user = find(layout, name)?;
-        user.tokens.retain(|known| *known != digest(&token));
-        user.tokens.push(digest(&token));
-        Ok(LayoutChange::Access(AccessChange::SetUser(name.clone(), user)))
-    };
-    layout::change(client, None, change).await?;
-    if output == Output::Json {
-        output::print_json(&json!({ "outcome": "ok", "token": token }))
-    } else {
-        output::print(token)
-    }
 }
 
 /// Makes a change that revokes the certificates issued up to now.

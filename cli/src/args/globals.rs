@@ -67,7 +67,8 @@ pub(crate) struct Globals {
     #[arg(long, global = true, value_name = "NAME", env = "QUORATE_USER")]
     user: Option<String>,
 
-    /// How long one operation may take in all, retries included, such as 300ms or 5s [default: the client's, 2s].
+    /// How long one operation may take in all, retries included, such as 300ms or 5s [default: 2s, and more
+    /// between far nodes].
     #[arg(long, global = true, value_name = "DURATION", value_parser = timeout)]
     pub(crate) timeout: Option<Duration>,
 

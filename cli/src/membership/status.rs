@@ -6,6 +6,7 @@
 //! overwritten versions too until they are compacted, so replicas with the same records show different numbers.
 
 pub(super) mod healing;
+pub(crate) mod links;
 mod moves;
 mod partitions;
 mod safety;
@@ -178,12 +179,33 @@ pub(crate) async fn run(command: &StatusCommand, globals: &Globals) -> Result<Ex
     Ok(Exit::Ok)
 }
 
+/// Returns what `quorate status --output json` prints.
+pub(crate) async fn as_json(client: &Client) -> Result<serde_json::Value, CliError> {
+    let command = StatusCommand { node: None, metrics: false, partitions: false, fail_on: None };
+    let (fields, _) = health(client, client.nodes(), &command).await?;
+    Ok(serde_json::to_value(fields).expect("the fields are plain data"))
+}
+
 async fn show_health(
     client: &Client,
     asked: Vec<NodeId>,
     command: &StatusCommand,
     output: Output,
 ) -> Result<Exit, CliError> {
+    let (fields, exit) = health(client, asked, command).await?;
+    let printed = match output {
+        Output::Json => output::print_json(&fields),
+        Output::Table | Output::Raw => print_health(fields),
+    };
+    // `status --fail-on degraded | head -1` must keep its exit code.
+    printed.or_else(|error| if error.is_closed_pipe() { Ok(()) } else { Err(error) }).map(|()| exit)
+}
+
+async fn health(
+    client: &Client,
+    asked: Vec<NodeId>,
+    command: &StatusCommand,
+) -> Result<(StatusFields, Exit), CliError> {
     let answers = join_all(asked.iter().map(|node| client.status_of(*node))).await;
     let statuses = Vec::from_iter(answers.iter().flatten().cloned());
     let pace = statuses.iter().map(|status| (status.moved, status.moved_in_ms)).max().unwrap_or_default();
@@ -201,7 +223,10 @@ async fn show_health(
         }
         Err(_) => Default::default(),
     };
-    let warnings = warnings::ask(client, asked.into_iter().filter(|node| !silent.contains(node))).await;
+    let answering = asked.into_iter().filter(|node| !silent.contains(node));
+    let warnings =
+        <[_; 2]>::from(join(warnings::ask(client, answering.clone()), links::warnings(client, answering)).await)
+            .concat();
     for NodeAnswer { node, answer, .. } in &mut nodes {
         let is_provisional = warnings.contains(&format!("{node} {}", warnings::PROVISIONAL));
         answer.iter_mut().for_each(|answer| answer.provisional = is_provisional);
@@ -220,12 +245,7 @@ async fn show_health(
         region_links,
         warnings,
     };
-    let printed = match output {
-        Output::Json => output::print_json(&fields),
-        Output::Table | Output::Raw => print_health(fields),
-    };
-    // `status --fail-on degraded | head -1` must keep its exit code.
-    printed.or_else(|error| if error.is_closed_pipe() { Ok(()) } else { Err(error) }).map(|()| exit)
+    Ok((fields, exit))
 }
 
 fn collect<A, T>(

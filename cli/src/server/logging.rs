@@ -14,6 +14,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 use tracing_subscriber::prelude::*;
 
+use super::recent_log::RecentLog;
 use crate::error::CliError;
 use crate::output;
 
@@ -36,7 +37,7 @@ pub(super) fn start(settings: &Log) -> Result<SetFilter, CliError> {
         }
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
-    tracing_subscriber::registry().with(lines).with(filter).init();
+    tracing_subscriber::registry().with(lines).with(RecentLog).with(filter).init();
     // The default hook would wait for stderr, and the process would never get to abort.
     panic::set_hook(Box::new(|panic| {
         note(format_args!("thread '{}' {panic}", thread::current().name().unwrap_or("<unnamed>")));

@@ -57,7 +57,7 @@ pub(crate) async fn write_many(
     let bucket = &bucket;
     let Some((first, _)) = pairs.first() else { return Vec::new() };
     let (target, pairs) = (bucket.target_of(first.clone()), &pairs[..]);
-    let prepared = target.prepare(Verb::Put, Access::Write, bucket.inner.clock.budget(bucket.settings.deadline)).await;
+    let prepared = target.prepare(Verb::Put, Access::Write, bucket.inner.budget(bucket.settings.deadline)).await;
     let mut results: Vec<Option<Result<Written, Error>>> = pairs.iter().map(|_| None).collect();
     if let Ok((snapshot, info)) = &prepared
         && let level = target.level(info)
@@ -119,7 +119,7 @@ impl Batch<'_> {
 
     async fn send(&self, indexes: Vec<usize>) -> Vec<Indexed> {
         let Bucket { inner, settings, .. } = self.bucket;
-        let (budget, writes) = (inner.clock.budget(settings.deadline), self.requests(&indexes));
+        let (budget, writes) = (inner.budget(settings.deadline), self.requests(&indexes));
         let partition = self.snapshot.ring.partitions().of_key(&writes.0[0].key);
         let driven = inner.send(&writes, (self.snapshot, self.info), partition, settings.via, budget).await;
         let operation = |write: &WriteRequest| {

@@ -188,7 +188,7 @@ impl<T> Change<T> {
 
     /// The total deadline, instead of the client's.
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.target.settings.deadline = deadline;
+        self.target.settings.set_deadline(deadline);
         self
     }
 
@@ -263,7 +263,7 @@ impl<T> Change<T> {
         if let Some(problem) = unencodable {
             return Err(Error::Json { operation: target.operation(verb, None, None), problem });
         }
-        let budget = target.inner.clock.budget(target.settings.deadline);
+        let budget = target.inner.budget(target.settings.deadline);
         let ttl_ms = change
             .values()
             .try_for_each(check_value)

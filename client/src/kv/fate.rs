@@ -111,14 +111,14 @@ impl AskFate {
 
     /// The total deadline, instead of the client's.
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.target.settings.deadline = deadline;
+        self.target.settings.set_deadline(deadline);
         self
     }
 
     async fn run(self) -> Result<Fate, Error> {
         let Self { target, op, settle } = self;
         let verb = if settle { Verb::Settle } else { Verb::Outcome };
-        let budget = target.inner.clock.budget(target.settings.deadline);
+        let budget = target.inner.budget(target.settings.deadline);
         let (snapshot, info) = target.prepare(verb, Access::Read, budget).await?;
         let key = KeyName { bucket: info.id, key: target.key.clone() };
         let result = target.inner.outcome(&key, (op, settle), (&snapshot, &info), target.settings.via, budget).await;

@@ -151,7 +151,7 @@ impl Feed {
     /// [`Error::Feed`], or as for a scan.
     pub async fn page(&self) -> Result<FeedPage, Error> {
         let Bucket { inner, name, settings } = &self.bucket;
-        let (budget, prefix) = (inner.clock.budget(settings.deadline), self.prefix.clone());
+        let (budget, prefix) = (inner.budget(settings.deadline), self.prefix.clone());
         let operation = || self.operation(Subject::Keys(self.prefix.clone()));
         let invalid = |reason| Error::Invalid { operation: operation(), reason: Box::new(reason) };
         let refused = |problem| Error::Feed { operation: operation(), problem };

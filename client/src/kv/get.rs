@@ -53,7 +53,7 @@ impl Get {
 
     /// The total deadline, instead of the client's.
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.target.settings.deadline = deadline;
+        self.target.settings.set_deadline(deadline);
         self
     }
 
@@ -66,7 +66,7 @@ impl Get {
 
     async fn run(self) -> Result<Read, Error> {
         let target = self.target;
-        let budget = target.inner.clock.budget(target.settings.deadline);
+        let budget = target.inner.budget(target.settings.deadline);
         let (snapshot, info) = target.prepare(Verb::Get, Access::Read, budget).await?;
         let guard = target.turn(Verb::Get, &info, budget).await?;
         let request = ReadRequest {

@@ -32,7 +32,7 @@ impl Bucket {
         let node = inner.link_settings.local.as_ref().filter(|node| Some(node.id()) == settings.via)?;
         check_key(key).and(check_value(body.value()?)).ok()?;
         // The node's clock first: the attempt must begin no later than the driver assumes.
-        let (tick, budget) = (node.tick(), inner.clock.budget(settings.deadline));
+        let (tick, budget) = (node.tick(), inner.budget(settings.deadline));
         let (snapshot, info) = inner.bucket(&self.name, budget).await.ok()?;
         let (link, micros_left) = (snapshot.links.get(&node.id())?, budget.micros_left());
         let level = self.plain_level(&info, link).filter(|_| snapshot.regions.is_empty())?;

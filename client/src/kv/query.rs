@@ -68,7 +68,7 @@ impl Ask {
 
     /// The total deadline, instead of the client's.
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.target.settings.deadline = deadline;
+        self.target.settings.set_deadline(deadline);
         self
     }
 
@@ -181,7 +181,7 @@ impl Target {
             return Err(self.unsupported(Verb::Get, "idempotency key"));
         }
         check_steps(&steps).map_err(|reason| self.invalid(Verb::Get, None, reason))?;
-        let (budget, via) = (self.inner.clock.budget(self.settings.deadline), self.settings.via);
+        let (budget, via) = (self.inner.budget(self.settings.deadline), self.settings.via);
         let (snapshot, info) = self.prepare(Verb::Get, Access::Read, budget).await?;
         let guard = self.turn(Verb::Get, &info, budget).await?;
         let (level, seen) = (self.level_sent(&info), guard.as_ref().and_then(|guard| guard.seen()));

@@ -180,7 +180,7 @@ impl<T: Send + 'static> Scan<T> {
 
     /// The deadline of each page, instead of the client's.
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.bucket.settings.deadline = deadline;
+        self.bucket.settings.set_deadline(deadline);
         self
     }
 
@@ -263,7 +263,7 @@ impl<T: Send + 'static> Scan<T> {
 
     async fn page(&self) -> Result<ScanReply, Error> {
         let Bucket { inner, name, settings } = &self.bucket;
-        let budget = inner.clock.budget(settings.deadline);
+        let budget = inner.budget(settings.deadline);
         let subject = || match self.partition {
             Some(partition) => Subject::Partition(partition),
             None => Subject::Keys(self.range.prefix.clone()),

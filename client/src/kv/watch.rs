@@ -473,7 +473,7 @@ fn is_overloaded(error: &Error) -> bool {
 /// Long-polls a node for changed keys. If that fails, pauses and returns `None`.
 async fn long_poll(watch: Watch, node: NodeId, since: Option<Position>) -> Result<Option<News<Bytes>>, Error> {
     let Bucket { inner, name, settings } = &watch.bucket;
-    let bucket = inner.bucket(name, inner.clock.budget(settings.deadline)).await;
+    let bucket = inner.bucket(name, inner.budget(settings.deadline)).await;
     let (snapshot, info) = bucket.map_err(|reason| Error::Invalid {
         operation: Box::new(operation(Verb::Watch, watch.subject(), name, settings.level)),
         reason: Box::new(reason),

@@ -89,7 +89,7 @@ impl Write {
 
     /// The total deadline, instead of the client's.
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.target.settings.deadline = deadline;
+        self.target.settings.set_deadline(deadline);
         self
     }
 
@@ -205,7 +205,7 @@ impl Write {
     async fn send(self) -> Result<Written, Error> {
         self.check_options()?;
         let Self { mut target, verb, body, ttl, context, command, batch_sent_at, is_merging, .. } = self;
-        let mut budget = target.inner.clock.budget(target.settings.deadline);
+        let mut budget = target.inner.budget(target.settings.deadline);
         budget.batch_sent_at = batch_sent_at;
         let checked = body.value().map_or(Ok(()), check_value).and_then(|()| ttl.map(ttl_ms).transpose());
         let checked = check_commands(command.as_slice()).and(checked);

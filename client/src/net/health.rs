@@ -24,7 +24,7 @@ pub(crate) struct Health {
     latency_micros: AtomicU64,
     /// The node is silent or unreachable. Its next answer clears this.
     suspected: AtomicBool,
-    /// The node failed a request, and is avoided until this tick.
+    /// The node failed a request or is impaired, and is avoided until this tick.
     avoid_until: AtomicU64,
     /// The node answered no operation for long, and is avoided until this tick or its next answer.
     stuck_until: AtomicU64,
@@ -76,6 +76,11 @@ impl Health {
     /// Records that the node answers probes, but no operations.
     pub(crate) fn stuck(&self, now: Tick) {
         self.stuck_until.store(now.after(AVOID_MICROS).0, Ordering::Relaxed);
+    }
+
+    /// Records that other nodes call the node slow or half connected.
+    pub(crate) fn impaired(&self, until: Tick) {
+        self.avoid_until.fetch_max(until.0, Ordering::Relaxed);
     }
 
     /// Records that the node answered with a failure.

@@ -156,7 +156,7 @@ impl Channel {
         cluster: Option<&str>,
         settings: &LinkSettings,
     ) -> Result<(Self, Welcome), LinkError> {
-        let (network, within) = (&*settings.network, settings.connect_timeout);
+        let (network, within) = (&*settings.network, settings.time_for(settings.connect_timeout));
         let hello = Hello { login: settings.login.clone(), ..Hello::of_client(cluster, settings.class) };
         let Welcomed { stream, welcome, version } = match hello::connect(network, address, &hello, within).await {
             Err(DialError::TimedOut) => return Err(LinkError::TimedOut { after: within }),
@@ -410,7 +410,7 @@ impl Link {
     /// partition, it may need longer to recover than a new one needs to open.
     pub(crate) async fn topology(&self) -> Result<(Topology, Regions), TopologyError> {
         let channel = self.channel_now().await?;
-        let within = self.settings.connect_timeout;
+        let within = self.settings.time_for(self.settings.connect_timeout);
         let answer = timeout(within, Box::pin(channel.topology(within))).await;
         if answer.is_err() {
             self.channel.compare_and_swap(&Some(Arc::clone(&channel)), None);

@@ -21,6 +21,7 @@ use quorate_rpc::login::Login;
 use quorate_rpc::net::Network;
 use smallvec::SmallVec;
 
+use crate::net::conditions::{Conditions, Limit};
 use crate::net::link::Link;
 use crate::operation::clock::Clock;
 use crate::operation::cluster_time::ClusterTime;
@@ -34,7 +35,8 @@ pub(crate) struct LinkSettings {
     pub(crate) class: Class,
     pub(crate) login: Option<Login>,
     pub(crate) network: Arc<dyn Network>,
-    pub(crate) connect_timeout: Duration,
+    pub(crate) connect_timeout: Limit,
+    pub(crate) conditions: Arc<Conditions>,
     /// Operations leave a stalled node early.
     pub(crate) hedges: bool,
     /// The seed that picks this client's favourite coordinators. `None` if reads have no affinity.
@@ -47,6 +49,16 @@ pub(crate) struct LinkSettings {
 }
 
 impl LinkSettings {
+    /// The round trip between the nodes; zero if they are near.
+    pub(crate) fn round_trip_micros(&self) -> u64 {
+        self.local.as_ref().map_or_else(|| self.conditions.round_trip_micros(), |node| node.round_trip_micros())
+    }
+
+    /// Returns the length of a limit in this cluster.
+    pub(crate) fn time_for(&self, limit: Limit) -> Duration {
+        limit.at(self.round_trip_micros())
+    }
+
     /// The client's region: the one that it was given, or that of the node in this process.
     pub(crate) fn region(&self) -> Option<Region> {
         self.region.or_else(|| self.local.as_ref()?.region())

@@ -21,6 +21,7 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaStatus};
 use quorate_protocol::api::since;
+use quorate_protocol::client::deadlines::stretched;
 use quorate_protocol::client::hedging::{Verdict, gains_from_hedge};
 use quorate_protocol::client::op_ids::RequestSlots;
 use quorate_protocol::client::retry::{
@@ -457,7 +458,10 @@ pub(crate) async fn drive<R: Request>(
     mut first_failure: Option<Box<Failure>>,
 ) -> Driven<R::Reply> {
     let nodes = candidates.iter().map(|link| link.node).collect();
-    let silence_micros = inner.options.silence_micros.saturating_mul(request.timeouts() as u64);
+    let round_trip = inner.link_settings.round_trip_micros();
+    let is_default = inner.options.silence_micros == AttemptOptions::default().silence_micros;
+    let silence_micros = stretched(inner.options.silence_micros, if is_default { round_trip } else { 0 });
+    let silence_micros = silence_micros.saturating_mul(request.timeouts() as u64);
     let first_round = if request.nature() == Nature::Announced { candidates[0].health.slow_micros(is_far) } else { 0 };
     let options =
         AttemptOptions { silence_micros, begin_micros: inner.options.begin_micros.max(first_round), ..inner.options };

@@ -97,7 +97,7 @@ impl Session {
         }
         let (r, begun) = (snapshot.bucket(&bucket.name).map_or(1, |it| it.replicas), Instant::now());
         while !behind.is_empty() {
-            let left = bucket.settings.deadline.saturating_sub(begun.elapsed());
+            let left = bucket.time_allowed().saturating_sub(begun.elapsed());
             let found = read(Level::Counts { r, w: 1 }, Scope::Cluster).deadline(left).await?;
             behind.retain(|node| found.receipt().replicas.iter().any(|it| it.node == *node && it.stale));
             if !behind.is_empty() {

@@ -209,7 +209,7 @@ impl Commit {
 
     /// The total deadline, instead of the client's.
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.bucket.settings.deadline = deadline;
+        self.bucket.settings.set_deadline(deadline);
         self
     }
 
@@ -238,7 +238,7 @@ impl Commit {
     /// # Errors
     /// The transaction `id` had other keys, or too few replicas have answered.
     pub async fn outcome(self, id: TransactionId) -> Result<Fate, Error> {
-        let budget = self.bucket.inner.clock.budget(self.bucket.settings.deadline);
+        let budget = self.bucket.inner.budget(self.bucket.settings.deadline);
         let commit = self.retry(id);
         let keys = commit.keys(Verb::Settle, budget).await?;
         let request = SettleRequest { id: id.op, keys, micros_left: 0 };
@@ -539,6 +539,6 @@ impl IntoFuture for Commit {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        async move { self.run(self.bucket.inner.clock.budget(self.bucket.settings.deadline)).await }.boxed()
+        async move { self.run(self.bucket.inner.budget(self.bucket.settings.deadline)).await }.boxed()
     }
 }

@@ -140,7 +140,7 @@ impl Log {
     /// takes the next of a row of names. A repeat walks the same row, up to the name that has pushed.
     async fn push_until_there_is_room(self, entries: Vec<Bytes>) -> Result<u64, Error> {
         let mut name = self.idempotency_key.as_ref().map(|text| text.to_vec());
-        let end = Instant::now() + self.bucket.settings.deadline;
+        let end = Instant::now() + self.bucket.time_allowed();
         let is_full = |error: &Error| error.reason() == Some(&Reason::Inapplicable { why: Inapplicable::LogFull });
         loop {
             let push = name.iter().fold(self.push_once(entries.clone())?, Change::idempotency_key);
@@ -170,7 +170,7 @@ impl Log {
         let trim = |before| Change::of_log(self.bucket.target_of(self.name.clone()), LogChange::Trim(before));
         let (mut left, mut since) = (trim(before).await?, Instant::now());
         // Each request deletes some chunks. If that stalls, the next push or trim continues.
-        while left > 0 && since.elapsed() < self.bucket.settings.deadline {
+        while left > 0 && since.elapsed() < self.bucket.time_allowed() {
             sleep(PAUSE).await;
             let now_left = trim(0).await?;
             since = if now_left < left { Instant::now() } else { since };

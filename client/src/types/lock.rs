@@ -412,7 +412,7 @@ impl Renewal {
         while Instant::now() < end {
             let (lock, left) = (&self.lock, end.saturating_duration_since(Instant::now()));
             let renewal = lock.bucket.cas(&self.name).expect(self.version).set(lock.holder.clone()).ttl(lock.ttl);
-            let renewal = renewal.deadline(left.min(lock.bucket.settings.deadline));
+            let renewal = renewal.deadline(left.min(lock.bucket.time_allowed()));
             match sent.into_iter().fold(renewal, crate::Change::op_id).await {
                 Ok(Cas::Applied { token }) => {
                     self.version = token;

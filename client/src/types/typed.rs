@@ -267,7 +267,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         mut change: impl FnMut(Option<T>) -> T,
     ) -> Result<Updated<T>, TypedError> {
         let key = key.as_ref();
-        let budget = self.bucket.inner.clock.budget(self.bucket.settings.deadline);
+        let budget = self.bucket.inner.budget(self.bucket.settings.deadline);
         if self.is_linearizable(budget).await {
             return self.update_by_cas(key, budget, change).await;
         }

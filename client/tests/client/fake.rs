@@ -423,6 +423,14 @@ impl KeyValue for Server {
         None
     }
 
+    async fn links(self, _: context::Context) -> quorate_rpc::kv::LinkReport {
+        quorate_rpc::kv::LinkReport::default()
+    }
+
+    async fn diagnostics(self, _: context::Context) -> Result<quorate_rpc::kv::Diagnostics, Failure> {
+        Ok(quorate_rpc::kv::Diagnostics::default())
+    }
+
     async fn move_progress(self, _: tarpc::context::Context) -> quorate_rpc::kv::MoveProgress {
         quorate_rpc::kv::MoveProgress::default()
     }

@@ -23,5 +23,6 @@ pub(super) async fn activity(request: ApiRequest) -> Result<Json<ClusterActivity
     request.head.takes(&["limit", "since_s"])?;
     let limit = request.head.query::<u8>("limit")?.unwrap_or(10).into();
     let since = Duration::from_secs(request.head.query::<u16>("since_s")?.unwrap_or(3_600).into());
-    Ok(Json(ClusterActivity::gather(&request.caller.client, (limit, since), ANSWER_WITHIN).await))
+    let client = &request.caller.client;
+    Ok(Json(ClusterActivity::gather(client, (limit, since), client.stretched(ANSWER_WITHIN)).await))
 }

@@ -1,7 +1,10 @@
 //! Client ids: what a client library needs to make its own operation ids. The node keeps no state for it.
 
+use std::time::Duration;
+
 use axum::Json;
 use quorate_client::ClientId;
+use quorate_protocol::client::deadlines::DEFAULT_MICROS;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -17,6 +20,9 @@ pub(super) struct NewClient {
     /// The first part of `Quorate-Delivery`. Only this process of this node runs a request with this ticket.
     #[schema(value_type = Option<String>, nullable = false)]
     ticket: String,
+    /// The deadline of a request that names none, in milliseconds. It grows with the round trip between the nodes.
+    #[schema(value_type = Option<u64>, nullable = false)]
+    deadline_ms: u128,
 }
 
 /// Get a client id
@@ -35,5 +41,6 @@ pub(super) async fn new_client(request: ApiRequest) -> Result<Json<NewClient>, P
     let random = ClientId(rand::random());
     let client = request.caller.principal.user_name().map_or(random, |user| user.client(random));
     let (now_ms, ticket) = (request.gateway().node.now_ms(), request.gateway().deliveries.ticket().to_string());
-    Ok(Json(NewClient { client: client.to_string(), now_ms, ticket }))
+    let deadline_ms = request.gateway().node.stretched(Duration::from_micros(DEFAULT_MICROS)).as_millis();
+    Ok(Json(NewClient { client: client.to_string(), now_ms, ticket, deadline_ms }))
 }

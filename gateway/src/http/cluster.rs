@@ -197,7 +197,8 @@ impl Gateway {
     async fn member(&self, node: NodeId, site: &Site) -> (Member, Option<Status>) {
         let said = async { Ok((self.client.status_of(node).await?, self.client.metrics_of(node).await?)) };
         let up = self.node.reaches(node);
-        let (said, doors) = join(with_timeout(said), with_timeout(self.client.doors_of(node))).await;
+        let (said, doors) =
+            join(with_timeout(&self.client, said), with_timeout(&self.client, self.client.doors_of(node))).await;
         let member = Member {
             node: node.to_string(),
             address: site.address.clone(),

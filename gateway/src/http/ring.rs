@@ -106,7 +106,10 @@ pub(super) async fn repair(request: ApiRequest) -> Result<Json<Arc<Repair>>, Pro
             Healing { partition: partition.0, compared_ms, pulled, deleted: records_deleted, hints, hint_ms, waits_for }
         };
     let ask = |node: NodeId| async move {
-        Some((node.to_string(), with_timeout(client.partitions_of(node)).await?.into_iter().map(describe).collect()))
+        Some((
+            node.to_string(),
+            with_timeout(client, client.partitions_of(node)).await?.into_iter().map(describe).collect(),
+        ))
     };
     let ask_all = async {
         client.refresh().await;
@@ -150,7 +153,7 @@ pub(super) async fn replicas(request: ApiRequest) -> Result<Json<Replicas>, Prob
     let (PartitionId(partition), nodes) = gateway.replicas_of(&bucket, key);
     let ask = |node: NodeId| async move {
         let (siblings, trouble): (Option<Vec<_>>, _) =
-            match with_timeout(client.copy_of(node, bucket.id, key.clone())).await {
+            match with_timeout(client, client.copy_of(node, bucket.id, key.clone())).await {
                 Some(Ok(siblings)) => (Some(siblings.iter().map(StoredValue::from).collect()), None),
                 Some(Err(failure)) => (None, Some(failure.to_string())),
                 None => (None, Some("no answer".to_owned())),

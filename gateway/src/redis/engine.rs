@@ -218,7 +218,7 @@ impl Gateway {
         loop {
             match request().await.map_err(E::into) {
                 Err(error) if self.waits_for_holder(&error, &mut since) => {}
-                Err(error) if error.is_timeout() && begun.elapsed() < RETRY_TIMEOUT => {}
+                Err(error) if error.is_timeout() && begun.elapsed() < self.node.stretched(RETRY_TIMEOUT) => {}
                 result => return result,
             }
         }

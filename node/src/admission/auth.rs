@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use quorate_protocol::Tick;
 use quorate_protocol::admission::login::{Denied, Login, SECRET_BYTES_MAX};
-use quorate_protocol::admission::users::{Credential, Digest, Principal, UserName, digest};
+use quorate_protocol::admission::users::{Credential, Digest, Principal, UserName, digest, token};
 use quorate_protocol::membership::layout::Layout;
 
 use crate::admission::connections::Network;
@@ -112,7 +112,7 @@ impl Logins {
             (_, Some(Login::For(_))) => Err(Denied::NotThatNode),
             (_, Some(Login::Secret { secret, .. })) => {
                 let guesser = self.counted_as((from, claimed(layout, shown, login)), now.tick);
-                self.check_secret(layout, guesser, secret, now.tick)
+                self.check_secret(layout, guesser, secret, now)
             }
         }
     }
@@ -133,13 +133,22 @@ impl Logins {
         Ok(Principal::User(name, Credential::Password(hash)))
     }
 
-    fn check_secret(&mut self, layout: &Layout, guesser: Guesser, secret: &str, now: Tick) -> Result<Checked, Denied> {
+    fn check_secret(
+        &mut self,
+        layout: &Layout,
+        guesser: Guesser,
+        secret: &str,
+        now: Moment,
+    ) -> Result<Checked, Denied> {
+        let (now, now_s) = (now.tick, now.wall_ms / 1_000);
         // Other logins wait meanwhile, so hash only the start of an overlong secret.
         let keyed = blake3::keyed_hash(&self.key, &secret.as_bytes()[..secret.len().min(SECRET_BYTES_MAX + 1)]);
         let known = guesser.1.clone().filter(|_| secret.len() <= SECRET_BYTES_MAX);
         let known = known.and_then(|name| Some((layout.access().users.get(&name)?, name)));
-        if let Some((_, name)) = known.as_ref().filter(|(user, _)| user.tokens.contains(&digest(secret))) {
-            return Ok(Checked::Is(Principal::User(name.clone(), Credential::Token(digest(secret)))));
+        if let Some((user, name)) = &known
+            && let Some(stored) = token::find(&user.tokens, secret, now_s)
+        {
+            return Ok(Checked::Is(Principal::User(name.clone(), Credential::Token(stored))));
         }
         self.may_guess(&guesser, now)?;
         let Some((hash, name)) = known.and_then(|(user, name)| Some((user.password.clone()?, name))) else {

@@ -22,7 +22,7 @@ use super::forwarding::without_coordinator;
 use crate::coordinator::request::{Operation, Request};
 use crate::membership::failure_detector::may_lack_writes;
 use crate::membership::placement::Location;
-use crate::membership::stalls;
+use crate::membership::{impairment, stalls};
 use crate::replica::{disk_latency, dots};
 use crate::{Env, Node};
 
@@ -196,18 +196,18 @@ fn nearby(node: &Node<impl Env>, named: Option<Region>, homes: &PreferenceList) 
     PreferenceList::new(Vec::from_iter(homes.at(old))).ok()
 }
 
-/// Chooses the replica to which a write of `key` is forwarded: a fit replica among `nearby`; else `first`, unless
-/// `first` is unfit and another replica is fit. A silent replica is unfit, and so is a refilling one, which has no
-/// record to assign a dot from.
+/// Chooses the replica to which a write of `key` is forwarded: a fit replica, if possible among `nearby`, and else
+/// `first`. Of the fit replicas, one that misses the fewest peers is chosen. A silent or slow replica is unfit, and so is
+/// a refilling one, which has no record to assign a dot from.
 fn responsive(node: &Node<impl Env>, key: &Key, nearby: Option<&PreferenceList>, first: NodeId) -> NodeId {
     let layout = node.layout();
     let placed = layout.of(layout.group(key.bucket(), key.stored().partition()));
     let is_fit = |replica: &NodeId| {
-        let answers = node.is_up(*replica) && !stalls::is_silent(node, *replica);
-        *replica != node.me() && answers && !placed.refilling.contains(replica)
+        *replica != node.me() && stalls::is_responsive(node, *replica) && !placed.refilling.contains(replica)
     };
-    let other = || (!is_fit(&first)).then(|| placed.homes.old().iter().find(is_fit))?;
-    nearby.into_iter().flatten().find(is_fit).or_else(other).unwrap_or(first)
+    let missed = |replica: &NodeId| impairment::missed_by(node, *replica);
+    let other = || std::iter::once(first).chain(&placed.homes.old()).filter(is_fit).min_by_key(missed);
+    nearby.into_iter().flatten().filter(is_fit).min_by_key(missed).or_else(other).unwrap_or(first)
 }
 
 /// Builds the request that assigns a write its dot.

@@ -1,15 +1,22 @@
 //! Distances: which peers are in other regions, and the measured round trip to each.
 //!
-//! Every wait for such a *far* peer grows by its round trip. Within a region, and in a cluster without regions, the
-//! configured times hold as they are. Safety does not depend on any of this.
+//! Every wait for such a *far* peer grows by its round trip. So does the wait for any peer whose round trip is above
+//! [`NEAR_MICROS_MAX`]. For all others the configured times hold as they are. Safety does not depend on any of this.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use quorate_protocol::client::deadlines::stretched;
 use quorate_protocol::quorum::tally::Needed;
 use quorate_ring::{NodeId, PreferenceList, Region};
 
 use crate::{Env, Node};
+
+/// Within a region, a round trip up to this length counts as none. A busy machine adds this much by itself.
+pub const NEAR_MICROS_MAX: u64 = 20_000;
+
+/// One round trip of this length is enough to call a peer slow.
+const STRIKING_MICROS: u64 = 250_000;
 
 /// How far one peer is.
 #[derive(Debug, Default)]
@@ -25,9 +32,19 @@ impl Distance {
         self.is_far.load(Relaxed)
     }
 
-    /// Returns the round-trip time to the peer if the peer is in another region, and otherwise zero.
+    /// Returns the round-trip time to the peer, or zero if the peer is near.
     pub fn micros(&self) -> u64 {
-        if self.is_far() { self.micros.load(Relaxed).max(1) } else { 0 }
+        match self.micros.load(Relaxed) {
+            micros if self.is_far() => micros.max(1),
+            ..=NEAR_MICROS_MAX => 0,
+            micros => micros,
+        }
+    }
+
+    /// Returns the round-trip time by which a peer is judged as slow. One very long round trip counts at once.
+    pub(super) fn recent_micros(&self) -> u64 {
+        let last = self.last_micros.load(Relaxed);
+        if last >= STRIKING_MICROS { last } else { self.micros.load(Relaxed) }
     }
 
     pub(super) fn set_far(&self, is_far: bool) {
@@ -49,20 +66,30 @@ impl<E: Env> Node<E> {
 
     /// Whether a member is in another region.
     pub(crate) fn is_far(&self, node: NodeId) -> bool {
-        self.peers.distance(node) > 0
+        self.peers.has_far() && self.peers.get(node).is_some_and(|peer| peer.distance.is_far())
     }
 
-    /// The round trip to the farthest of these nodes that is up; zero if none is far.
+    /// Returns the length of a default wait of `micros`, which grows with the round trip between the nodes.
+    pub fn stretched(&self, micros: u64) -> u64 {
+        stretched(micros, self.peers.round_trip_micros())
+    }
+
+    /// The time-out for one Paxos operation that no client waits for.
+    pub(crate) fn agree_within(&self) -> u64 {
+        self.stretched(self.settings.timing.agree_within)
+    }
+
+    /// The round trip to the farthest of these nodes that is up; zero if all are near.
     pub(crate) fn farthest(&self, nodes: impl IntoIterator<Item = NodeId>) -> u64 {
-        if !self.peers.has_far() {
+        if !self.peers.has_distance() {
             return 0;
         }
         nodes.into_iter().filter(|it| self.is_up(*it)).map(|it| self.peers.distance(it)).max().unwrap_or(0)
     }
 
-    /// The round trip to the nearest quorum that is up; zero if that has no far replica, or there is none.
+    /// The round trip to the nearest quorum that is up; zero if all its replicas are near, or there is none.
     pub(crate) fn nearest_quorum(&self, replicas: &PreferenceList, needed: Needed) -> u64 {
-        if !self.peers.has_far() {
+        if !self.peers.has_distance() {
             return 0;
         }
         let suffices =
@@ -90,5 +117,7 @@ mod tests {
         assert_eq!(after, [40, 40, 41, 41, 80]);
         distance.set_far(false);
         assert_eq!(distance.micros(), 0);
+        [600_000; 2].into_iter().for_each(|micros| distance.measured(micros));
+        assert_eq!(distance.micros(), 600_000, "a peer may be far without any region");
     }
 }

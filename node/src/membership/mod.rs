@@ -2,13 +2,14 @@
 //!
 //! [`placement`] locates keys, [`peers`] has a [`failure_detector`] for each member, and [`clock`] tells the time of
 //! day. [`identity`] and [`readiness`] say whether this node serves and is ready. `stalls` notices a silent peer
-//! sooner than the failure detector. [`distance`] has the round trips to other regions, and [`lag`] says how far this
-//! node is behind them.
+//! sooner than the failure detector, and [`impairment`] a slow or half connected one. [`distance`] has the round trips
+//! to far peers, and [`lag`] says how far this node is behind other regions.
 
 pub mod clock;
 pub mod distance;
 pub mod failure_detector;
 pub mod identity;
+pub mod impairment;
 pub mod lag;
 pub mod peers;
 pub mod placement;

@@ -1,7 +1,7 @@
 //! The peer table: the other members, each with its failure detector.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
@@ -11,6 +11,7 @@ use quorate_ring::NodeId;
 
 use crate::membership::distance::Distance;
 use crate::membership::failure_detector::FailureDetector;
+use crate::membership::impairment::Impairment;
 use crate::membership::stalls::Stall;
 use crate::task::{Signal, lock};
 use crate::{Env, Node, Settings, Timing};
@@ -33,6 +34,7 @@ pub struct Peer {
     unchanged_since: Mutex<Option<Tick>>,
     version: Mutex<ProtocolVersion>,
     stall: Stall,
+    pub(super) impairment: Impairment,
 }
 
 impl Peer {
@@ -47,6 +49,7 @@ impl Peer {
             unchanged_since: Mutex::default(),
             version: ProtocolVersion::NEWEST.into(),
             stall: Stall::default(),
+            impairment: Impairment::default(),
         }
     }
 
@@ -114,6 +117,11 @@ impl Peer {
 pub struct Peers {
     by_id: ArcSwap<BTreeMap<NodeId, Arc<Peer>>>,
     has_far: AtomicBool,
+    /// Whether some peer is not near, in whichever region.
+    has_distance: AtomicBool,
+    round_trip_micros: AtomicU64,
+    /// This node's own impairment.
+    pub(super) own: Impairment,
 }
 
 impl Peers {
@@ -142,10 +150,31 @@ impl Peers {
         self.has_far.load(Ordering::Relaxed)
     }
 
+    /// Whether some are in other regions, or have a long round trip.
+    #[inline]
+    pub(crate) fn has_distance(&self) -> bool {
+        self.has_far() || self.has_distance.load(Ordering::Relaxed)
+    }
+
+    /// The longest round trip to a peer that is up and not slow; zero if all those are near.
+    #[inline]
+    pub fn round_trip_micros(&self) -> u64 {
+        self.round_trip_micros.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_distances(&self, has_distance: bool, round_trip_micros: u64) {
+        self.has_distance.store(has_distance, Ordering::Relaxed);
+        self.round_trip_micros.store(round_trip_micros, Ordering::Relaxed);
+    }
+
+    pub(super) fn with_impairment<T>(&self, id: NodeId, work: impl FnOnce(&Impairment) -> T) -> Option<T> {
+        self.by_id.load().get(&id).map(|peer| work(&peer.impairment))
+    }
+
     /// See [`Distance::micros`].
     #[inline]
     pub(crate) fn distance(&self, id: NodeId) -> u64 {
-        if self.has_far() { self.by_id.load().get(&id).map_or(0, |peer| peer.distance.micros()) } else { 0 }
+        if self.has_distance() { self.by_id.load().get(&id).map_or(0, |peer| peer.distance.micros()) } else { 0 }
     }
 
     /// Returns the peer with this id.

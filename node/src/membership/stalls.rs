@@ -1,8 +1,8 @@
 //! Stalled peers: requests avoid a peer within milliseconds, long before the failure detector calls it down.
 //!
 //! **Rules.**
-//! - A peer is *late* if it has had a request for a while, and has answered none since. Reads ask it last, and a
-//!   rejected Paxos round does not wait for it.
+//! - A peer is *late* if it has had a request for a while, and has answered none since; or if it is
+//!   [slow](super::impairment). Reads ask it last, and a rejected Paxos round does not wait for it.
 //! - *Upon a forwarded request without an answer*: ping the peer. If it answers nothing twice, it is *silent*. The
 //!   request is given up, and further ones go to another replica. A slow disk makes a peer late, but not silent.
 //! - *Upon any answer*: the peer is neither.
@@ -18,6 +18,7 @@ use futures::future::{Either, select};
 use quorate_protocol::Tick;
 use quorate_ring::{NodeId, PreferenceList};
 
+use super::impairment;
 use crate::message::{NoAnswer, TaskRequest};
 use crate::{Env, Node};
 
@@ -60,6 +61,9 @@ pub(crate) fn answered(node: &Node<impl Env>, peer: NodeId) {
 }
 
 pub(crate) fn is_late(node: &Node<impl Env>, peer: NodeId, now: Tick) -> bool {
+    if impairment::is_slow(node, peer) {
+        return true;
+    }
     let asked_at = node.peers.with_stall(peer, |stall| stall.asked_at.load(Relaxed)).filter(|at| *at > 0);
     asked_at.zip(node.settings.timing.stall_after).is_some_and(|(at, micros)| {
         let waited = now.since(Tick(at));
@@ -68,7 +72,12 @@ pub(crate) fn is_late(node: &Node<impl Env>, peer: NodeId, now: Tick) -> bool {
     })
 }
 
-pub(crate) fn is_silent(node: &Node<impl Env>, peer: NodeId) -> bool {
+/// Whether work may be forwarded to a member: it is up, and neither silent nor slow.
+pub(crate) fn is_responsive(node: &Node<impl Env>, member: NodeId) -> bool {
+    node.is_up(member) && !is_silent(node, member) && !impairment::is_slow(node, member)
+}
+
+fn is_silent(node: &Node<impl Env>, peer: NodeId) -> bool {
     let until = node.peers.with_stall(peer, |stall| stall.silent_until.load(Relaxed));
     until.is_some_and(|until| until > 0 && until > node.now().0)
 }

@@ -47,6 +47,9 @@ const CLIENT_AHEAD_MS: u64 = 1_000;
 /// removed.
 const PARTS_AT_ONCE: usize = 32;
 
+/// The number of parts that a member searches for votes at a time.
+const SEARCHED_AT_ONCE: usize = 8;
+
 /// Records with votes that a search holds at a time.
 const PAGE: PageLimit = PageLimit { count: 256, bytes: 1 << 20 };
 
@@ -91,11 +94,14 @@ async fn resolve_everywhere(node: &Node<impl Env>, layout: &Layout, clear: &Clea
         parts.retain(|part| {
             part.0 == clear.keyspace && layout.of_part(*part).is_some_and(|it| it.homes.contains(member))
         });
-        for part in parts {
+        let resolve_part = |part| async move {
             match member == node.me() {
-                true => resolve(node, part, others).await.ok()?,
-                false => drop(ask(node, member, TaskRequest::Resolve(part, others.clone())).await.ok()?),
+                true => resolve(node, part, others).await.map_err(drop),
+                false => ask(node, member, TaskRequest::Resolve(part, others.clone())).await.map(drop).map_err(drop),
             }
+        };
+        for parts in parts.chunks(SEARCHED_AT_ONCE) {
+            try_join_all(Vec::from_iter(parts.iter().copied().map(resolve_part))).await.ok()?;
         }
         Some(member)
     };

@@ -160,7 +160,7 @@ async fn without_damaged(node: &Node<impl Env>) -> Option<Layout> {
 /// The read or the proposal has failed. `next` may still be chosen.
 pub async fn agree(node: &Node<impl Env>, next: Option<&Layout>) -> Result<bool, AgreeError> {
     let key = node.locate(register::BUCKET, register::KEY);
-    let deadline = || node.now().after(node.settings.timing.agree_within);
+    let deadline = || node.now().after(node.agree_within());
     let held = chosen(node, Request::linearizable_read(key.clone(), deadline())).await?;
     let mut step = register::step(&node.layout(), &held, next, node.options())?;
     let has_proposed = matches!(step, Step::Write(_));

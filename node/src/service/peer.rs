@@ -106,6 +106,9 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         }
         TaskRequest::Holds(seen) => Ok(TaskResponse::Holds(feed::rollback::holds(node, seen))),
         TaskRequest::View => Ok(TaskResponse::View(Box::new(crate::reconfiguration::healing::view(node)))),
+        TaskRequest::Misses(suspects, missed) => {
+            Ok(TaskResponse::Reached(crate::membership::impairment::hear(node, from, suspects, missed)))
+        }
         TaskRequest::Runs(id) => Ok(TaskResponse::Runs(node.transactions.running.has(id))),
         TaskRequest::Backlog => Ok(TaskResponse::Backlog(lag::backlog(node, from).await)),
         TaskRequest::Stopping(incarnation) => {

@@ -258,14 +258,16 @@ async fn forward<E: Env>(
         request.begin_by.filter(|_| gains_from_hedge(&request, pending.level.base(), announces)).map(Tick);
     let call = node.env.forward(replica, WriteRequest { micros_left: deadline.since(node.now()), ..request });
     let report = |answer: &Answer| {
-        let detail = pending.detail(answer.as_ref().ok().map(|it| &it.receipt));
+        let receipt = answer.as_ref().ok().map(|it| &it.receipt);
+        let detail = Detail { forwarded_to: Some(replica), ..pending.detail(receipt) };
         node.env.observe(Event::Forwarded(pending.op, pending.level, pending.begun, Ending::of(answer), &detail));
     };
     stalls::forwarded(node, replica, give_up_from, call).await.inspect(report).unwrap_or_else(|no_answer| {
         let (layout, took) = (node.layout(), node.now().since(pending.begun));
         let homes = &layout.of(layout.group(pending.key.bucket(), pending.key.stored().partition())).homes;
         let failure = unanswered(no_answer, is_retry, (replica, needed), homes, took, node.options());
-        pending.ended(node, Ending::Failed(&failure), None);
+        let detail = Detail { forwarded_to: Some(replica), ..pending.detail(None) };
+        node.env.observe(Event::Answered(pending.op, pending.level, pending.begun, Ending::Failed(&failure), &detail));
         Err(failure)
     })
 }

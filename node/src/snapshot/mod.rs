@@ -108,6 +108,8 @@ async fn begin(
     (level, hold_micros): (Level, u64),
     left_out: &[BucketId],
 ) -> Result<SnapshotReply, Failure> {
+    // The freeze and the thaw each take a round trip.
+    let hold_micros = hold_micros.saturating_add(2 * node.peers.round_trip_micros());
     let (layout, hold_micros) = (node.layout(), hold_micros.min(HOLD_MICROS_MAX));
     if layout.version() < ProtocolVersion::V19 {
         return Err(Refusal::Malformed.into());

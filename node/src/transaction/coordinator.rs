@@ -1,8 +1,9 @@
 //! The transaction coordinator: runs the [commit protocol](super::commit) against the keys of the cluster.
 //!
-//! A step at a key goes to the key's first replica that is up, as the requests of clients do. So all proposals for a
-//! key meet in one queue. Each region has its own first replica. If that replica does not answer, this node proposes. A
-//! replica proposes a transaction of one key itself, as it does with the other writes that it gets.
+//! A step at a key goes to the key's first replica that is up and not [impaired](impairment), as the requests of clients
+//! do. So all proposals for a key meet in one queue. Each region has its own first replica. If that replica does not
+//! answer, this node proposes. A replica proposes a transaction of one key itself, as it does with the other writes that
+//! it gets.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -24,7 +25,7 @@ use quorate_protocol::{Attempt, Level, OpId, Options, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use crate::coordinator::request::{Operation, Request, Response};
-use crate::membership::stalls;
+use crate::membership::{impairment, stalls};
 use crate::message::{FINISHED_MAX, NoAnswer, Proposal, TaskRequest, TaskResponse};
 use crate::replica::pages::fetch::whole;
 use crate::task::lock;
@@ -134,12 +135,12 @@ fn out_of_reach(node: &Node<impl Env>, key: &KeyName) -> Option<Reason> {
         .then(|| Reason::Unreachable { needed: needed.count(), alive })
 }
 
-/// The key's first replica that is up and not silent, if possible in this region; or else this node.
+/// The key's first responsive replica, if possible in this region, of those that miss the fewest peers; or else this
+/// node.
 fn first_replica(node: &Node<impl Env>, key: &KeyName) -> NodeId {
-    let answers = |replica: &NodeId| node.is_up(*replica) && !stalls::is_silent(node, *replica);
-    replicas(node, key)
-        .and_then(|replicas| replicas.iter().filter(answers).min_by_key(|it| node.is_far(*it)))
-        .unwrap_or(node.me())
+    let answers = |replica: &NodeId| stalls::is_responsive(node, *replica);
+    let rank = |replica: &NodeId| (node.is_far(*replica), impairment::missed_by(node, *replica));
+    replicas(node, key).and_then(|replicas| replicas.iter().filter(answers).min_by_key(rank)).unwrap_or(node.me())
 }
 
 /// Has this node's coordinator take a step at a key.
@@ -219,7 +220,7 @@ impl<E: Env> Registers for Cluster<'_, E> {
 
     async fn change(&self, key: &KeyName, id: Option<OpId>, change: Change) -> Result<KeyResponse, Failure> {
         let node = self.node;
-        let deadline = self.deadline.unwrap_or_else(|| node.now().after(node.settings.timing.agree_within));
+        let deadline = self.deadline.unwrap_or_else(|| node.now().after(node.agree_within()));
         let is_alone =
             matches!(&change, Change::Vote(transaction, _) if transaction.keys.count() == 1 && !transaction.is_bulk());
         let begins_here = is_alone && replicas(node, key).is_some_and(|all| all.iter().any(|it| it == node.me()));
@@ -262,7 +263,7 @@ impl<E: Env> Registers for Cluster<'_, E> {
     }
 
     fn is_far(&self) -> bool {
-        self.node.peers.has_far()
+        self.node.peers.has_far() || self.node.peers.round_trip_micros() > 0
     }
 
     fn is_full(&self, KeyName { bucket, key }: &KeyName) -> bool {

@@ -11,6 +11,7 @@
 //! - Each right includes the lesser ones: a write may answer with what the key holds.
 
 mod grant;
+pub mod token;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,7 +31,7 @@ pub const USERS_MAX: usize = 1_000;
 /// Most rights of one user.
 const GRANTS_MAX: usize = 32;
 /// Most tokens of one user.
-const TOKENS_MAX: usize = 8;
+pub const TOKENS_MAX: usize = 8;
 /// Longest hash of a password, as text.
 const HASH_BYTES_MAX: usize = 256;
 /// How many of the 128 bits of a client id identify its user.
@@ -56,7 +57,7 @@ pub struct User {
     pub grants: Vec<Grant>,
     /// The Argon2 hash of the user's password, as a PHC string.
     pub password: Option<String>,
-    /// The hashes of the user's tokens. Tokens are random and long, so a fast hash is enough.
+    /// The hashes of the user's [tokens](token), the oldest first. Tokens are random and long, so a fast hash is enough.
     pub tokens: Vec<Digest>,
     /// The user's quota: how much the user may ask of each node, and how much the keys that the user may write may
     /// hold.
@@ -193,7 +194,7 @@ impl Access {
     pub fn user(&self, name: &UserName, credential: Credential, now_s: u64) -> Option<&User> {
         self.users.get(name).filter(|user| match credential {
             Credential::Password(hash) => user.password.as_deref().map(digest) == Some(hash),
-            Credential::Token(token) => user.tokens.contains(&token),
+            Credential::Token(stored) => user.tokens.contains(&stored) && !token::has_expired(&stored, now_s),
             Credential::Certificate { issued_s, expires_s } => {
                 now_s <= expires_s && self.revoked.get(name).is_none_or(|revoked_s| issued_s > *revoked_s)
             }

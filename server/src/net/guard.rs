@@ -28,11 +28,13 @@ fn need(request: &Call) -> Need<'_> {
         Call::AuditRestore { .. } => Need::Node(NodeCall::Restore),
         Call::Confirm { request } => Need::Client(request.client),
         Call::Compare {} | Call::Scrub {} => Need::Node(NodeCall::Heal),
-        Call::Usage {} | Call::Audit {} => Need::Node(NodeCall::Users),
+        Call::Usage {} | Call::Audit {} | Call::Diagnostics {} => Need::Node(NodeCall::Users),
         // The handlers of these three calls make further checks themselves.
         Call::WriteMany { .. } | Call::Layout {} | Call::ChangeLayout { .. } => Need::Node(NodeCall::Connect),
         Call::Activity {} | Call::Traced { .. } => Need::Node(NodeCall::Status),
-        Call::MoveProgress {} | Call::Regions {} | Call::Lag {} | Call::View {} => Need::Node(NodeCall::Status),
+        Call::MoveProgress {} | Call::Regions {} | Call::Lag {} | Call::View {} | Call::Links {} => {
+            Need::Node(NodeCall::Status)
+        }
         Call::Topology {} | Call::Tick {} | Call::Doors {} | Call::Versions {} => Need::Node(NodeCall::Status),
         Call::Status {} | Call::Metrics {} | Call::Partitions {} | Call::Time {} => Need::Node(NodeCall::Status),
     }
@@ -135,6 +137,7 @@ fn refusal(request: &Call, reason: Reason) -> Answer {
         Call::Copy { .. } => Response::Copy(Err(failure)),
         Call::Usage {} => Response::Usage(Err(failure)),
         Call::Audit {} => Response::Audit(Err(failure)),
+        Call::Diagnostics {} => Response::Diagnostics(Err(failure)),
         _ => return Err(quorate_rpc::kv::refusal(&failure.reason)),
     })
 }

@@ -8,6 +8,7 @@ use futures::FutureExt;
 use futures::future::join_all;
 use quorate_anti_entropy::MerkleTrees;
 use quorate_node::admission::quota;
+use quorate_node::membership::impairment;
 use quorate_node::reconfiguration::healing;
 use quorate_node::reconfiguration::layout::Stage;
 use quorate_node::service::guard::NodeCall;
@@ -29,10 +30,10 @@ use quorate_protocol::{BucketId, ProtocolVersion};
 use quorate_ring::NodeId;
 use quorate_rpc::activity::Activity;
 use quorate_rpc::kv::{
-    Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, KeyValue, KeyValueRequest,
-    KeyValueResponse, LayoutReply, LayoutRequest, MoveProgress, NewsRequest, NotChanged, OutcomeReply, OutcomeRequest,
-    PartitionStatus, QueryReply, QueryRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, ScopedDoors,
-    SettleRequest, Sibling, Status, TimeBounds, Topology, WriteReply, WriteRequest, Writes,
+    Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, Diagnostics, KeyValue,
+    KeyValueRequest, KeyValueResponse, LayoutReply, LayoutRequest, LinkReport, MoveProgress, NewsRequest, NotChanged,
+    OutcomeReply, OutcomeRequest, PartitionStatus, QueryReply, QueryRequest, ReadReply, ReadRequest, ScanReply,
+    ScanRequest, ScopedDoors, SettleRequest, Sibling, Status, TimeBounds, Topology, WriteReply, WriteRequest, Writes,
 };
 use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
@@ -282,6 +283,21 @@ impl KeyValue for KvService {
         } else {
             None
         }
+    }
+
+    async fn links(self, _: Context) -> LinkReport {
+        let node = &self.server.node;
+        let (slow, half_connected) = (impairment::slow_peers(node), impairment::half_connected(node));
+        LinkReport { round_trip_micros: node.peers.round_trip_micros(), slow, half_connected }
+    }
+
+    async fn diagnostics(self, _: Context) -> Result<Diagnostics, Failure> {
+        let collect = |server: &Server| Diagnostics {
+            settings: server.config.render(),
+            reloaded: server.reloaded.lock().clone(),
+            log: crate::log::recent(),
+        };
+        Ok(self.server.inspect(self.is_operators, collect).await)
     }
 
     async fn metrics(self, _: Context) -> String {

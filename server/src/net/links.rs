@@ -107,6 +107,8 @@ pub(crate) struct Link {
     trouble: Mutex<Option<PeerTrouble>>,
     rtt_micros: AtomicU64,
     is_started: AtomicBool,
+    /// Whether the last dial ran into the time-out for a near peer.
+    dial_timed_out: AtomicBool,
     /// The newest ring epoch that the peer has reported.
     epoch: AtomicU64,
     /// This node's ring epoch at its last heartbeat to the peer.
@@ -132,6 +134,7 @@ impl Link {
             trouble: Mutex::new(Some(PeerTrouble::NotYetConnected)),
             rtt_micros: AtomicU64::new(0),
             is_started: false.into(),
+            dial_timed_out: false.into(),
             epoch: AtomicU64::new(0),
             beat_epoch: AtomicU64::new(0),
             ended: server.stopping.child_token(),

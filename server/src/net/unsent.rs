@@ -90,6 +90,7 @@ impl Weighed for KeyValueResponse {
             Self::Commit(Ok(reply)) => reply.bytes(),
             Self::Snapshot(answer) => answer.as_ref().map_or(0, |reply| reply.bytes()),
             Self::Metrics(text) => text.len(),
+            Self::Diagnostics(answer) => answer.iter().flat_map(|it| &it.log).map(String::len).sum(),
             Self::News(Ok(news)) => news.keys.iter().map(Bytes::len).sum(),
             Self::Copy(Ok(siblings)) => siblings.iter().map(|sibling| sibling.value.len()).sum(),
             Self::Audit(Ok(acts)) => acts.iter().map(|act| SMALL_BYTES + act.what.len()).sum(),
@@ -114,6 +115,7 @@ impl Weighed for KeyValueResponse {
             | Self::Topology(_)
             | Self::Regions(_)
             | Self::Lag(_)
+            | Self::Links(_)
             | Self::Status(_)
             | Self::Tick(_)
             | Self::Confirm(())
@@ -136,6 +138,7 @@ impl Weighed for KeyValueResponse {
             Self::Scan(answer) | Self::ScanTo(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Snapshot(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Metrics(text) => text.clear(),
+            Self::Diagnostics(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::View(view) => *view = None,
             Self::Partitions(partitions) => partitions.clear(),
             Self::News(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
@@ -154,6 +157,7 @@ impl Weighed for KeyValueResponse {
             | Self::Topology(_)
             | Self::Regions(_)
             | Self::Lag(_)
+            | Self::Links(_)
             | Self::Status(_)
             | Self::Tick(_)
             | Self::Confirm(())

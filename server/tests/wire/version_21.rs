@@ -4,13 +4,14 @@ use quorate_node::message::{TaskRequest, TaskResponse};
 use quorate_node::service::feed::replica::ChangesRequest;
 use quorate_protocol::api::feed::{FeedRequest, Freshness, Progress};
 use quorate_protocol::membership::incarnation::{IncarnationId, Position, Sighting};
-use quorate_protocol::membership::layout::LayoutChange;
+use quorate_protocol::membership::layout::{Contact, DiskState, Group, LayoutChange, View};
 use quorate_protocol::paxos::{Change, Function};
 use quorate_protocol::quorum::announce::Recalled;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::transaction::votes::{Stage, Update};
 use quorate_protocol::{Body, BucketId, ProtocolVersion, Siblings};
-use quorate_ring::PartitionId;
+use quorate_ring::{NodeId, PartitionId};
+use quorate_rpc::kv::{Diagnostics, KeyValueResponse, LinkReport};
 
 use super::{KeyValueRequest, compare, key, layout, line, token};
 
@@ -57,5 +58,21 @@ fn messages(lines: &mut String) {
     line(lines, "held", &TaskResponse::Holds(true));
     let reply = ReplicaReply::State { siblings: Siblings::empty() }.recalling(Recalled::default(), Some(300));
     line(lines, "recalled with traces", &reply);
+    line(lines, "heal after", &LayoutChange::HealAfter(300));
+    line(lines, "view", &TaskRequest::View);
+    let view = View {
+        serves: true,
+        contacts: [(NodeId(2), Contact { is_up: false, micros: 300 })].into(),
+        held: [(Group::keeping(3, PartitionId(2)), 7)].into(),
+        disk: DiskState { room_bytes: Some(300), is_short_of_space: true, times_damaged: 3 },
+    };
+    line(lines, "viewed", &TaskResponse::View(Box::new(view.clone())));
+    line(lines, "view for a client", &KeyValueResponse::View(Some(view)));
+    line(lines, "misses", &TaskRequest::Misses(vec![NodeId(2)], 1));
+    let report = LinkReport { round_trip_micros: 300, slow: vec![(NodeId(2), 300)], half_connected: vec![NodeId(3)] };
+    line(lines, "links", &KeyValueResponse::Links(report));
+    let diagnostics = Diagnostics { settings: "a".into(), reloaded: Some("b".into()), log: vec!["c".into()] };
+    line(lines, "diagnostics", &KeyValueResponse::Diagnostics(Ok(diagnostics)));
+    line(lines, "token that expires", &quorate_protocol::admission::users::token::stored("t", Some(300)));
     line(lines, "read of a session", &ReplicaRequest::SessionRead { seen: [super::dot()].into_iter().collect() });
 }

@@ -156,6 +156,7 @@ fn timing(options: &Options) -> Timing {
         if options.is_scripted { 3_000_000 } else { HEARTBEAT_MICROS + 3 * options.node.sync_micros_max };
     let heartbeats = match options.traffic {
         _ if options.is_scripted => 1,
+        _ if options.heals() => 20,
         _ if !options.node.compares => 8,
         Traffic::Staleness => 12,
         Traffic::Feed => 1 + options.seed % 3,

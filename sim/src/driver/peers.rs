@@ -110,10 +110,12 @@ impl Node {
         }
         match payload {
             // This heartbeat stands for the answer to a ping.
-            Payload::Heartbeat { hears_you: true, uses_you, .. } => {
+            Payload::Heartbeat { hears_you: true, uses_you, read_at, .. } => {
                 link.peer.update(|it| it.answered(run, &handle.sync_now));
                 if link.peer.distance.is_far() {
                     link.peer.measured(2 * env.options.far_micros() + env.options.network.delay_micros_max);
+                } else if env.options.judges_availability() {
+                    link.peer.measured(2 * env.run.since(*read_at));
                 }
                 if *uses_you && sender.remembers == Some(own) {
                     link.peer.update(|it| it.uses_this_node(run));

@@ -60,6 +60,9 @@ pub enum Traffic {
     Staleness,
     /// Keys of every kind on twelve nodes, which die one after the other until four are left. No operator replaces them.
     Healing,
+    /// Keys of every kind or transactions, beside one node that is dead, paused, slow or half connected. No request may
+    /// fail.
+    Availability,
 }
 
 impl Traffic {
@@ -87,6 +90,7 @@ impl Traffic {
         Self::Feed,
         Self::Staleness,
         Self::Healing,
+        Self::Availability,
     ];
 
     /// Draws the traffic of a run. The kinds from `Repair` on are never drawn, and have to be asked for.
@@ -99,6 +103,9 @@ impl Traffic {
         match self {
             Self::Batch => Self::Eventual,
             Self::Healing => Self::Membership,
+            Self::Availability => {
+                Random::of(seed, "available kinds").pick(&[Self::Eventual, Self::Linearizable, Self::Transactions])
+            }
             Self::Backup if Random::of(seed, "backups").chance(300) => Self::Log,
             Self::Backup => Self::Transactions,
             Self::Lock if Random::of(seed, "fenced transactions").chance(400) => Self::Transactions,
@@ -169,6 +176,9 @@ impl Traffic {
         }
         if (Defect::OneViewDrains..=Defect::ReturnUndoesDrain).contains(&bug) {
             return Some(Self::Healing);
+        }
+        if bug == Defect::ImpairedNotAvoided {
+            return Some(Self::Availability);
         }
         if bug == Defect::WriteMissesChosen {
             return Some(Self::Mixed);
@@ -353,6 +363,7 @@ fn key(random: &mut Random, traffic: Traffic, replicas: u8, has_moves: bool) -> 
         | Traffic::Upgrade
         | Traffic::Recovery
         | Traffic::Healing
+        | Traffic::Availability
         | Traffic::Clock => random.pick(&[Workload::Register, Workload::Resolved, Workload::Mixed, Workload::Chain]),
     };
     let levels = match workload {

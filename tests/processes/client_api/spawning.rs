@@ -114,6 +114,7 @@ async fn nodes(seeds: &str) -> Tested {
     let _ = (kv.metrics_of(N1).await?, kv.compare(N1).await?, kv.scrub(N1).await?, kv.versions_of(N1).await?);
     let _ = (kv.lag(N1).await?, kv.activity_of(N1).await?, kv.move_progress_of(N1).await?, kv.layout_of(N1).await?);
     let _ = (kv.usage_by(N1).await?, kv.audit_of(N1).await?);
+    let _ = (kv.view_of(N1).await?, kv.links_of(N1).await?, kv.diagnostics_of(N1).await?, kv.stretched(HOUR));
     let _ = kv.copy_of(N1, kv.topology().buckets[0].id, "key".into()).await;
     let change = LayoutChange::Finalize(kv.versions_of(N1).await?.binary);
     let _ = kv.change_layout(N1, LayoutRequest::new(change, kv.ring().epoch(), None)).await?;

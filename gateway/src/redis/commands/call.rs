@@ -170,7 +170,7 @@ async fn run(
 
 async fn update(bucket: &Bucket, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
     let (since, bucket) = (Instant::now(), &bucket.clone().level(Level::Linearizable));
-    while since.elapsed() < RETRY_TIMEOUT {
+    while since.elapsed() < bucket.stretched(RETRY_TIMEOUT) {
         let begun = Instant::now();
         let (answer, token, mut cell) = run_remotely(bucket, key, now_ms(bucket), |cell| step(cell, args)).await?;
         match (cell.native.take(), write_back(bucket, key, token, cell).await) {

@@ -55,7 +55,8 @@ pub(crate) fn in_order(
 
 async fn addresses(gateway: &Gateway) -> Vec<(NodeId, ScopedDoors)> {
     gateway.client.refresh().await;
-    let ask = |node| async move { Some((node, with_timeout(gateway.client.scoped_doors_of(node)).await?)) };
+    let ask =
+        |node| async move { Some((node, with_timeout(&gateway.client, gateway.client.scoped_doors_of(node)).await?)) };
     let asked: Vec<_> =
         gateway.client.nodes().into_iter().filter(|node| gateway.node.reaches(*node)).map(ask).collect();
     let addresses: Vec<_> = join_all(asked).await.into_iter().flatten().collect();

@@ -59,6 +59,8 @@ struct Known {
     /// The buckets of the locked keys and prefixes.
     buckets: HashSet<u64>,
     until: Instant,
+    /// How long others wait for the lock at most.
+    wait_max: Duration,
     /// Dropping this sender tells the waiters that the lock has ended.
     ended: watch::Sender<()>,
 }
@@ -139,20 +141,25 @@ impl Known {
             _ => self.keys.contains(hash) || self.keys.contains(&bucket) || prefixes.any(|it| name.starts_with(it)),
         }
     }
-
-    fn wait_max(&self) -> Duration {
-        let has_range = !self.prefixes.is_empty() || !self.buckets.is_disjoint(&self.keys);
-        if has_range || self.keys.len() > FEW_KEYS { LONG_WAIT_MAX } else { WAIT_MAX }
-    }
 }
 
 impl Locks {
-    pub(crate) fn note(&self, ticket: Ticket, keys: Vec<u64>, prefixes: Vec<Target>) {
-        let (mut known, until) = (self.known.lock(), Instant::now() + LEASE);
+    /// Notes a lock, or renews it. `stretched` lengthens a wait if the nodes are far apart.
+    pub(crate) fn note(
+        &self,
+        ticket: Ticket,
+        keys: Vec<u64>,
+        prefixes: Vec<Target>,
+        stretched: impl Fn(Duration) -> Duration,
+    ) {
+        let (mut known, until) = (self.known.lock(), Instant::now() + stretched(LEASE));
         let (mut all, ended) = known.remove(&ticket).map(|lock| (lock.keys, lock.ended)).unwrap_or_default();
         all.extend(keys);
-        let buckets = all.iter().map(|key| key & !KEY_BITS).chain(prefixes.iter().map(|it| it.hash)).collect();
-        known.insert(ticket, Known { keys: all, prefixes, buckets, until, ended });
+        let buckets: HashSet<u64> =
+            all.iter().map(|key| key & !KEY_BITS).chain(prefixes.iter().map(|it| it.hash)).collect();
+        let has_range = !prefixes.is_empty() || !buckets.is_disjoint(&all);
+        let wait_max = if has_range || all.len() > FEW_KEYS { LONG_WAIT_MAX } else { stretched(WAIT_MAX) };
+        known.insert(ticket, Known { keys: all, prefixes, buckets, until, wait_max, ended });
         self.has_any.store(true, Ordering::Relaxed);
     }
 
@@ -180,8 +187,8 @@ impl Locks {
         self.has_any.store(!known.is_empty(), Ordering::Relaxed);
         let (_, lock) = known
             .range(..ticket)
-            .rfind(|(_, lock)| now < begun + lock.wait_max() && keys.iter().any(|key| lock.covers(key)))?;
-        Some((lock.until.min(begun + lock.wait_max()), lock.ended.subscribe()))
+            .rfind(|(_, lock)| now < begun + lock.wait_max && keys.iter().any(|key| lock.covers(key)))?;
+        Some((lock.until.min(begun + lock.wait_max), lock.ended.subscribe()))
     }
 
     /// Waits for the earlier locks on `keys`. Returns the duration of the wait, or `None` if there was no wait.
@@ -251,7 +258,7 @@ mod tests {
     async fn a_lock_on_a_prefix_meets_only_its_keys_and_no_reads() {
         let [key, prefix] = [Target::key, Target::prefix].map(|of| move |db, name: &'static str| of(db, &name.into()));
         let locks = Locks::default();
-        locks.note((1, 1), vec![prefix("a", "").hash, key("b", "k").hash], vec![prefix("c", "p:")]);
+        locks.note((1, 1), vec![prefix("a", "").hash, key("b", "k").hash], vec![prefix("c", "p:")], |wait| wait);
         let met = [key("a", "k"), prefix("b", ""), key("c", "p:1"), prefix("c", "p"), prefix("c", "p:1")];
         assert!(met.into_iter().all(|it| locks.has(&[it])));
         assert!(!locks.has(&[key("b", "p:1"), key("c", "p"), prefix("c", "q"), prefix("d", ""), Target::reads("a")]));
@@ -260,10 +267,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_write_waits_for_earlier_tickets_only_and_no_longer_than_their_lease() {
         let (locks, key) = (Locks::default(), [Target::key("a", &"k".into())]);
-        locks.note((4, 9), vec![key[0].hash], Vec::new());
+        locks.note((4, 9), vec![key[0].hash], Vec::new(), |wait| wait);
         let mut write = pin!(locks.wait(locks.next(), &key));
         assert!(poll!(&mut write).is_pending());
-        locks.note((5, 7), vec![key[0].hash], Vec::new());
+        locks.note((5, 7), vec![key[0].hash], Vec::new(), |wait| wait);
         locks.forget((4, 9));
         assert!(poll!(&mut write).is_ready());
         assert!(locks.wait(locks.next(), &key).await.is_some_and(|it| (LEASE..WAIT_MAX).contains(&it)));

@@ -67,9 +67,10 @@ fn encode(value: &impl Serialize) -> Bytes {
 
 impl GatewayInbox for Gateway {
     fn receive(&self, from: NodeId, message: &[u8]) -> Bytes {
+        let stretched = |wait| self.node.stretched(wait);
         match postcard::from_bytes(message) {
-            Ok(Message::Lock(ticket, keys)) => self.locks.note(ticket, keys, Vec::new()),
-            Ok(Message::LockPrefixes(ticket, keys, prefixes)) => self.locks.note(ticket, keys, prefixes),
+            Ok(Message::Lock(ticket, keys)) => self.locks.note(ticket, keys, Vec::new(), stretched),
+            Ok(Message::LockPrefixes(ticket, keys, prefixes)) => self.locks.note(ticket, keys, prefixes, stretched),
             Ok(Message::Unlock(ticket)) => self.locks.forget(ticket),
             Ok(Message::Publish(batch)) => return encode(&batch.deliver(self, from)),
             Ok(Message::Channels(asker, kind, pattern)) => {

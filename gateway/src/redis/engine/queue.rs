@@ -189,7 +189,7 @@ async fn work(caller: Arc<Caller>, id: u64, mut new: UnboundedReceiver<Queued>, 
                 retry("stale");
                 continue;
             }
-            Err(Error::Contended) if attempts.may_retry() => {
+            Err(Error::Contended) if attempts.may_retry(caller.bucket.stretched(RETRY_TIMEOUT)) => {
                 retry("conflict");
                 let others = waiting.extract_if(.., |it| it.job.kind == JobKind::Update { has_fallback: true });
                 others.for_each(|it| _ = it.answer.send(Err(Error::Contended)));
@@ -244,9 +244,9 @@ fn group(waiting: &[Queued], size: usize) -> &[Queued] {
 }
 
 impl Attempts {
-    fn may_retry(&mut self) -> bool {
+    fn may_retry(&mut self, timeout: Duration) -> bool {
         self.conflicts += 1;
-        self.first_conflict.get_or_insert_with(Instant::now).elapsed() < RETRY_TIMEOUT || self.conflicts < CONFLICTS_MIN
+        self.first_conflict.get_or_insert_with(Instant::now).elapsed() < timeout || self.conflicts < CONFLICTS_MIN
     }
 
     /// Locks the keys of a group if they are contended. Returns whether the keys were locked.

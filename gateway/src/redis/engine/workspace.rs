@@ -242,7 +242,9 @@ impl Workspace {
     pub(crate) async fn read_snapshot(&mut self, names: Vec<Name>) -> Result<(), Error> {
         let caller = self.caller()?;
         let get = |commit: Commit, (db, key): &Name| commit.bucket(caller.gateway.bucket_name(*db)).get(key);
-        let Ok(mut found) = names.iter().fold(caller.bucket.commit().deadline(RETRY_TIMEOUT), get).await else {
+        let Ok(mut found) =
+            names.iter().fold(caller.bucket.commit().deadline(caller.bucket.stretched(RETRY_TIMEOUT)), get).await
+        else {
             return self.read_ahead(names).await;
         };
         let mut hidden = Vec::new();

@@ -61,7 +61,7 @@ async fn list_without(
         let (epoch, KeyRange { bucket, partitions, prefix }) = (node.epoch(), range.clone());
         let rest = Range { prefix, after, ..Range::default() };
         let request = RangeRequest { epoch, bucket, partitions, range: rest, with_values: false, keys_max: KEYS_MAX };
-        let plan = plan(node, &request, Level::Quorum.into(), node.now().after(node.settings.timing.agree_within))?;
+        let plan = plan(node, &request, Level::Quorum.into(), node.now().after(node.agree_within()))?;
         let plan = ScanPlan { listing_skips: Some(Arc::clone(skipped)), ..plan };
         let page = attempt(node, &request, plan, &|bytes| reserve(node, bytes)).await;
         let page = page.map_err(|failure| if has_moved(&failure) { Refusal::Stranger.into() } else { failure })?;

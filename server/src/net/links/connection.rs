@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
@@ -21,6 +22,7 @@ use quorate_rpc::net::{Stream, UnknownHost};
 use tokio::time::timeout;
 
 use super::{Connection, Link, heartbeat, pump};
+use crate::clock::micros;
 use crate::membership::{handshake, identity, layout, split_brain};
 use crate::node::Server;
 use crate::sizes::cores;
@@ -130,9 +132,13 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
         login: None,
     };
     let link = server.links.peer(to).ok_or(PeerTrouble::NoMember)?;
-    let is_far = link.member.distance.is_far();
+    // A peer that was never reached has no measured distance. So after a time-out, the next dial is a patient one.
+    let is_far = link.member.distance.micros() > 0 || link.dial_timed_out.swap(false, Ordering::Relaxed);
     let within = server.config.peer.connect_timeout * if is_far { FAR_CONNECT_FACTOR } else { 1 };
+    let began = server.node.now();
     let greeted = greet(server, address, &hello, within).await.map_err(|error| trouble(server, to, error));
+    let timed_out = greeted.is_err() && server.node.now().since(began) >= micros(within);
+    link.dial_timed_out.store(timed_out && !is_far, Ordering::Relaxed);
     if let Err(PeerTrouble::Refused(refusal)) = &greeted {
         split_brain::note_refusal(server, to, refusal, remembers.is_some());
     }
@@ -145,7 +151,7 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
     let lanes = vec![pump::start(server.node.env.server(), link, incarnation, stream)];
     let connection = Connection { lanes, incarnation, version, clock, bulk: None.into() };
     if is_remembered {
-        catch_up(server, to, &connection).await;
+        catch_up(server, to, &connection, within).await;
         server.node.identity.update(|check| check.heard(to, true));
     }
     Ok(connection)
@@ -153,11 +159,11 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
 
 /// Learns a peer's layout before that peer's acceptance lets this node serve. A bucket may have been cleared while this
 /// node was down, and a read at `one` asks no peer.
-async fn catch_up(server: &Server, peer: NodeId, connection: &Connection) {
+async fn catch_up(server: &Server, peer: NodeId, connection: &Connection, within: Duration) {
     if server.node.identity.refusal().is_none() || server.node.layout().version() < ProtocolVersion::V19 {
         return;
     }
-    let (header, within) = (layout::header(server, server.node.epoch()), server.config.peer.connect_timeout);
+    let header = layout::header(server, server.node.epoch());
     if let Ok((_, header)) = connection.lane().ask(TaskRequest::Ping, header, within).await {
         let _a_full_disk_still_serves_reads = layout::hear(&server.node.env.server(), peer, &header).await;
     }
@@ -229,6 +235,7 @@ pub(crate) async fn ask(
             | TaskRequest::Reached
             | TaskRequest::DiskLatency(_)
             | TaskRequest::View
+            | TaskRequest::Misses(..)
     );
     let holds_commits = matches!(&request, TaskRequest::Snapshot(_, step) if !matches!(step, Request::Read(..)));
     let is_of_regions = matches!(request, TaskRequest::Relay(_) | TaskRequest::Backlog);

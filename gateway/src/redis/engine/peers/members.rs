@@ -49,7 +49,7 @@ impl Gateway {
             if !others.is_empty() {
                 // A temporary client: its connections close with it, and free their connection slots.
                 let client = &Clients::new(&self.node).of(&self.node.principal());
-                let ask = |node| async move { Some((node, with_timeout(client.scoped_doors_of(node)).await?)) };
+                let ask = |node| async move { Some((node, with_timeout(client, client.scoped_doors_of(node)).await?)) };
                 for (node, addresses) in join_all(others.into_iter().map(ask)).await.into_iter().flatten() {
                     self.members.addresses.lock().insert(node, addresses);
                     answered.push(node);

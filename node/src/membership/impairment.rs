@@ -1,0 +1,158 @@
+//! Impaired peers: nodes that are up, but slow or half connected. Requests avoid them wherever another replica will do.
+//!
+//! **Rules.**
+//! - A peer is *slow* if its heartbeats take many times as long as those of the other peers in its region.
+//! - *While this node misses peers*, because they are down or slow: ask a few other peers whether they miss them too.
+//! - A node is *half connected* if it misses a peer that another node reaches well. It tells all its peers how many it
+//!   misses. So all nodes prefer the same replica as a key's proposer: the first of those that miss the fewest.
+//!
+//! An impaired peer still gets every write and counts for every quorum. Safety does not depend on any of this.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
+
+use futures::future::{join, join_all};
+use quorate_protocol::{Defect, ProtocolVersion, Tick};
+use quorate_ring::NodeId;
+
+use super::distance::NEAR_MICROS_MAX;
+use crate::message::{TaskRequest, TaskResponse};
+use crate::task::note_within;
+use crate::{Env, Node};
+
+/// A slow peer takes more than this many times the median round trip of its region.
+const SLOW_FACTOR: u64 = 8;
+
+/// The number of peers that a node asks about the peers that it misses.
+const WITNESSES: usize = 3;
+
+/// A report counts for this many heartbeat intervals.
+const VALID_BEATS: u64 = 4;
+
+/// What is known against one node.
+#[derive(Debug, Default)]
+pub(crate) struct Impairment {
+    is_slow: AtomicBool,
+    /// The number of live peers that the node misses, by its own report.
+    missed: AtomicU8,
+    reported_at: AtomicU64,
+}
+
+/// Whether a peer is slow.
+pub(crate) fn is_slow(node: &Node<impl Env>, peer: NodeId) -> bool {
+    node.peers.has_distance() && node.peers.with_impairment(peer, |it| it.is_slow.load(Relaxed)) == Some(true)
+}
+
+/// The number of live peers that a member misses. The member may be this node.
+pub(crate) fn missed_by(node: &Node<impl Env>, member: NodeId) -> u8 {
+    let missed = |it: &Impairment| it.missed.load(Relaxed);
+    if member == node.me() { missed(&node.peers.own) } else { node.peers.with_impairment(member, missed).unwrap_or(0) }
+}
+
+/// Returns the slow peers, each with its round trip in microseconds.
+pub fn slow_peers(node: &Node<impl Env>) -> Vec<(NodeId, u64)> {
+    node.peers.all().iter().filter(|it| is_slow(node, it.id)).map(|it| (it.id, it.distance.recent_micros())).collect()
+}
+
+/// Returns the half connected members that are up. This node may be one of them.
+pub fn half_connected(node: &Node<impl Env>) -> Vec<NodeId> {
+    node.peer_ids().into_iter().chain([node.me()]).filter(|it| node.is_up(*it) && missed_by(node, *it) > 0).collect()
+}
+
+/// Notes a peer's report, and returns those of its `suspects` that this node reaches well.
+pub(crate) fn hear(node: &Node<impl Env>, from: NodeId, mut suspects: Vec<NodeId>, missed: u8) -> Vec<NodeId> {
+    node.peers.with_impairment(from, |it| {
+        it.missed.store(missed, Relaxed);
+        it.reported_at.store(node.now().0, Relaxed);
+    });
+    suspects.retain(|suspect| reaches_well(node, *suspect));
+    suspects
+}
+
+fn reaches_well(node: &Node<impl Env>, peer: NodeId) -> bool {
+    node.is_up(peer) && !is_slow(node, peer)
+}
+
+/// Keeps the impairments current, as long as the node runs.
+pub async fn run(node: &Node<impl Env>) {
+    if node.options().has(Defect::ImpairedNotAvoided) {
+        return;
+    }
+    let every = node.settings.timing.heartbeat_every / 2;
+    let judge = async {
+        loop {
+            node.env.sleep_until(node.now().after(every)).await;
+            judge_peers(node);
+        }
+    };
+    let report = async {
+        let mut before = BTreeSet::new();
+        loop {
+            node.env.sleep_until(node.now().after(every)).await;
+            let missed = compare_with_peers(node).await;
+            // Nodes notice a death or a return at slightly different times, so one round proves nothing.
+            let lasting = missed.intersection(&before).count();
+            node.peers.own.missed.store(u8::try_from(lasting).unwrap_or(u8::MAX), Relaxed);
+            before = missed;
+        }
+    };
+    join(judge, report).await;
+}
+
+/// Finds the slow peers, measures the cluster's round trip, and forgets old reports.
+fn judge_peers(node: &Node<impl Env>) {
+    let (peers, mut by_region) = (node.peers.all(), BTreeMap::<_, Vec<u64>>::new());
+    for peer in peers.iter().filter(|peer| peer.is_up()) {
+        by_region.entry(node.region_of(peer.id)).or_default().push(peer.distance.recent_micros());
+    }
+    by_region.values_mut().for_each(|round_trips| round_trips.sort_unstable());
+    let valid_micros = VALID_BEATS * node.settings.timing.heartbeat_every;
+    let (mut round_trip, mut has_distance) = (0, false);
+    for peer in &peers {
+        let is_slow = peer.is_up()
+            && by_region
+                .get(&node.region_of(peer.id))
+                .is_some_and(|all| is_outlier(peer.distance.recent_micros(), all));
+        peer.impairment.is_slow.store(is_slow, Relaxed);
+        if node.now().since(Tick(peer.impairment.reported_at.load(Relaxed))) > valid_micros {
+            peer.impairment.missed.store(0, Relaxed);
+        }
+        has_distance |= is_slow || peer.distance.micros() > 0;
+        round_trip = round_trip.max(if peer.is_up() && !is_slow { peer.distance.micros() } else { 0 });
+    }
+    node.peers.set_distances(has_distance, round_trip);
+}
+
+/// Whether a round trip is far above the median of `sorted`. Of two round trips, the shorter one is the median.
+fn is_outlier(micros: u64, sorted: &[u64]) -> bool {
+    micros > NEAR_MICROS_MAX && micros / SLOW_FACTOR > sorted[(sorted.len() - 1) / 2]
+}
+
+/// Reports to the peers, and returns the peers that this node misses although another node reaches them well.
+async fn compare_with_peers(node: &Node<impl Env>) -> BTreeSet<NodeId> {
+    let (layout, missed) = (node.layout(), missed_by(node, node.me()));
+    let (mut reached, suspects): (Vec<_>, Vec<_>) =
+        layout.active_others(node.me()).into_iter().partition(|peer| reaches_well(node, *peer));
+    if suspects.is_empty() || layout.version() < ProtocolVersion::V21 {
+        return BTreeSet::new();
+    }
+    reached.sort_by_cached_key(|peer| node.peers.distance(*peer));
+    reached.truncate(if missed > 0 { usize::MAX } else { WITNESSES });
+    let ask = |peer| node.env.ask(peer, TaskRequest::Misses(suspects.clone(), missed), note_within(node, peer));
+    let answers = join_all(reached.into_iter().map(ask)).await.into_iter();
+    answers.flat_map(|it| if let Ok(TaskResponse::Reached(peers)) = it { peers } else { Vec::new() }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_is_slow_only_beside_fast_ones() {
+        assert!(is_outlier(600_000, &[300, 600_000]));
+        assert!(!is_outlier(600_000, &[590_000, 600_000]), "all links are far");
+        assert!(!is_outlier(600_000, &[600_000]), "there is no other peer");
+        assert!(!is_outlier(9_000, &[300, 300, 9_000]), "a busy machine takes this long");
+    }
+}

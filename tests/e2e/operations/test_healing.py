@@ -1,0 +1,88 @@
+"""A cluster replaces the copies of a node that stays dead, and says why when it does not."""
+
+import contextlib
+
+from conftest import eventually
+from nodes import Nodes
+
+KEYS = 40
+
+
+@contextlib.contextmanager
+def cluster_of(home, count):
+    members = range(1, count + 1)
+    with Nodes(home, tls=False, started=False) as nodes:
+        for node in members:
+            nodes.configure(node, members)
+            nodes.start(node, "--init", "--set=cluster.partitions=16")
+        nodes.until_ready()
+        for key in range(KEYS):
+            assert nodes.http("PUT", f"/v1/kv/default/k{key}?level=all", data="v").ok
+        yield nodes
+
+
+def until_healing(nodes, node, state, words=""):
+    def line():
+        lines = nodes.json("status")["healing"]
+        return [it for it in lines if (it["node"], it["state"]) == (node, state) and words in it["message"]]
+
+    return eventually(line)[0]["message"]
+
+
+def assert_all_are_read(nodes, level="quorum"):
+    eventually(lambda: all(nodes.http("GET", f"/v1/kv/default/k{key}?level={level}").ok for key in range(KEYS)))
+
+
+def test_nodes_die_one_after_the_other_and_a_survivor_restarts(tmp_path):
+    with cluster_of(tmp_path, 6) as nodes:
+        assert nodes.json("node", "heal-after")["heal_after_seconds"] == 1800
+        nodes.kill(6)
+        until_healing(nodes, "n6", "scheduled", "29m")
+        nodes.run("node", "heal-after", "2s")
+        assert "node remove n6 --lost" in until_healing(nodes, "n6", "replaced")
+        for node in 5, 4:
+            nodes.kill(node)
+            until_healing(nodes, f"n{node}", "replaced")
+        assert nodes.json("status")["safety"]["health"] == "healthy"
+        # Three of six members are no majority, but the replaced ones do not count.
+        nodes.stop(1)
+        nodes.start(1)
+        eventually(lambda: nodes.is_ready(1))
+        nodes.run("bucket", "create", "carts")
+        nodes.run("backup", "create", "backups")
+        nodes.kill(3)
+        until_healing(nodes, "n3", "waits", "no other node is free")
+        assert_all_are_read(nodes)
+
+
+def test_a_node_that_returns_hands_over_its_writes_and_gets_its_share_back(tmp_path):
+    with cluster_of(tmp_path, 4) as nodes:
+        nodes.run("node", "heal-after", "2s")
+        nodes.kill(4)
+        until_healing(nodes, "n4", "replaced")
+        assert "drained by healing" in nodes.run("node", "list")
+        nodes.start(4)
+        eventually(lambda: nodes.json("node", "list")["nodes"][3]["partitions"] >= 10)
+        assert_all_are_read(nodes, "all")
+        assert "the others copy its keys" in nodes.log(1)
+
+
+def test_status_says_why_healing_waits_and_a_drain_by_hand_ends_well(tmp_path):
+    with cluster_of(tmp_path, 6) as nodes:
+        nodes.run("node", "heal-after", "0s", code=2)
+        assert "off" in nodes.run("node", "heal-after", "off")
+        nodes.kill(6)
+        until_healing(nodes, "n6", "waits", "self-healing is off")
+        nodes.kill(5)
+        eventually(lambda: nodes.metric("quorate_peer_up") == 3)
+        nodes.run("node", "pause")
+        nodes.run("node", "heal-after", "1s")
+        until_healing(nodes, "n6", "waits", "too many nodes are down at once (n5, n6)")
+        nodes.start(5)
+        until_healing(nodes, "n6", "waits", "paused")
+        nodes.run("node", "heal-after", "off")
+        nodes.run("node", "resume")
+        assert "all keys have moved" in nodes.run("node", "drain", "n6", "--yes")
+        status = nodes.json("status")
+        assert (status["partitions_moving"], status["safety"]["health"]) == (0, "healthy")
+        until_healing(nodes, "n6", "awaited")
