@@ -452,6 +452,17 @@ impl MerkleTrees {
         self.0.values().flatten().filter(|tree| tree.is_counted).map(|tree| tree.counts.deleted).sum()
     }
 
+    /// The number of keys with a record in all counted parts, deleted ones too.
+    #[must_use]
+    pub fn all_keys(&self) -> u64 {
+        self.0
+            .values()
+            .flatten()
+            .filter(|tree| tree.is_counted)
+            .map(|tree| tree.counts.live + tree.counts.deleted)
+            .sum()
+    }
+
     /// A part's sum; none as long as it is not counted. `partitions` are those that the replicas have in common.
     #[must_use]
     pub fn sum(&self, part: Part, partitions: &[PartitionId]) -> Option<u64> {

@@ -147,8 +147,8 @@ impl<S: Source> Pass<'_, S> {
         Ok(())
     }
 
-    /// Compares the fingerprints in the leaves of a part whose sums differ. Fetches the first page. A part that is new to
-    /// the index is read whole.
+    /// Compares the fingerprints in the leaves of a part whose sums differ. Fetches the first page. A part that is new
+    /// to the index is read whole.
     async fn compare(
         &self,
         part: StoredPart,

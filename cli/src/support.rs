@@ -27,8 +27,8 @@ const DIRECTORY: &str = "quorate-support";
 /// Collect what a bug report needs from all nodes, in one archive.
 ///
 /// The archive has the status of the cluster, its members and buckets, and each node's settings, metrics, slow requests
-/// and recent log lines. It holds no secret, no key and no value. It does hold addresses, paths, and the names of nodes,
-/// buckets and users.
+/// and recent log lines. It holds no secret, no key and no value. It does hold addresses, paths, and the names of
+/// nodes, buckets and users.
 ///
 /// A node that does not answer is named in the archive and on stderr; the exit code is 0 all the same. With users, the
 /// command needs the right admin:*.

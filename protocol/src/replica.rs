@@ -83,8 +83,8 @@ pub enum ReplicaRequest {
         /// The [digest](Siblings::digest) of what the coordinator's own replica has answered.
         digest: Option<u64>,
     },
-    /// The weak `Read` on behalf of a session that has seen the key before. A [provisional](crate::membership::identity)
-    /// node may refuse it. Since cluster version 21.
+    /// The weak `Read` on behalf of a session that has seen the key before. A
+    /// [provisional](crate::membership::identity) node may refuse it. Since cluster version 21.
     SessionRead {
         /// The context that the session has seen. It is empty if the session found no record of the key.
         seen: Context,
@@ -264,8 +264,8 @@ pub enum Refusal {
     /// software.
     #[error("was sent two states at one ballot: a proposer is broken")]
     BallotUsedTwice,
-    /// The replica cannot read its record of the key, and so cannot say that it has none.
-    #[error("has a damaged file where its record of the key may be")]
+    /// The replica has yet to fetch its record of the key, or cannot read it. So it cannot say that it has none.
+    #[error("has a damaged file where its record of the key may be, or is still being refilled")]
     Damaged,
     /// The bucket is new, and the replica has not heard of it. Or the request names a retired keyspace.
     #[error("does not know this bucket yet")]

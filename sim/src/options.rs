@@ -266,9 +266,17 @@ impl Options {
             ..self.node
         };
         self.client.deadline_micros = quorate_protocol::client::deadlines::DEFAULT_MICROS;
-        let levels = vec![Level::One, Level::Quorum];
-        for key in self.keys.iter_mut().filter(|key| !key.workload.is_linearizable()) {
-            key.levels = LevelMix { reads: levels.clone(), writes: levels.clone() };
+        // Half of the requests go to a node that must forward them, as those of gateways do.
+        (self.client.stranger_permille, self.client.burst_permille, self.operations) = (500, 0, OPERATIONS);
+        self.core.awkward = Awkward::default();
+        for KeyOptions { workload, levels: LevelMix { reads, writes }, .. } in &mut self.keys {
+            // A counter needs reads and writes that overlap.
+            let is_replaced = |level: &&mut Level| match level {
+                Level::All | Level::Counts { .. } => true,
+                Level::Any | Level::One => *workload == Workload::Counter,
+                Level::Quorum | Level::Linearizable => false,
+            };
+            reads.iter_mut().chain(writes).filter(is_replaced).for_each(|level| *level = Level::Quorum);
         }
         self
     }

@@ -22,8 +22,8 @@ enum TokenError {
     #[error("tokens can expire only after `quorate upgrade finalize`")]
     NoExpiry,
     #[error(
-        "{0} has {TOKENS_MAX} tokens, which is the limit. `quorate user tokens {0}` lists them, and `quorate user revoke \
-         {0} --only ID` ends one"
+        "{0} has {TOKENS_MAX} tokens, which is the limit. `quorate user tokens {0}` lists them, and `quorate user \
+         revoke {0} --only ID` ends one"
     )]
     TooMany(UserName),
     #[error("{0} has no such token, so nothing was changed; `quorate user tokens {0}` lists the ids")]

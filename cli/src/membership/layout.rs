@@ -265,8 +265,8 @@ pub(crate) fn ranges(partitions: impl IntoIterator<Item = PartitionId>) -> Strin
     Vec::from_iter(numbers).chunk_by(|one, next| one + 1 == *next).map(range).collect::<Vec<_>>().join(" ")
 }
 
-/// An unreachable member that rebalancing may wait for, and the node that reports it. The copies of a drained member are
-/// taken from the other replicas, if those are a majority.
+/// An unreachable member that rebalancing may wait for, and the node that reports it. The copies of a drained member
+/// are taken from the other replicas, if those are a majority.
 async fn first_down(client: &Client, layout: &Layout) -> Option<(NodeId, NodeId)> {
     let answers = join_all(layout.members().keys().map(|node| client.status_of(*node))).await;
     let peers = answers.iter().flatten().flat_map(|status| status.peers.iter().map(|peer| (peer, status.node)));
@@ -287,8 +287,9 @@ pub(crate) async fn note_unreached(client: &Client, layout: &Layout) {
     {
         let address = &layout.members()[&node].address;
         output::note(format_args!(
-            "no keys move to {node} until {by} reaches it at {address}. Start it, open the firewall, or correct the \
-             address: `quorate node set {node} --address HOST:PORT`. `quorate node abort` undoes a change of members"
+            "keys that move to or from {node} may wait until {by} reaches it at {address}. Start it, open the \
+             firewall, or correct the address: `quorate node set {node} --address HOST:PORT`. \
+             `quorate node abort` undoes a change of members"
         ));
     }
 }

@@ -1,4 +1,4 @@
-//! The recent log lines that a node keeps for a support bundle, without anything that may be a key, a value or a secret.
+//! The recent log lines that a node keeps for a support bundle, without any key, value or secret.
 //!
 //! A field with text is kept only if it is listed here. So a new field leaks nothing.
 
@@ -103,12 +103,12 @@ mod tests {
     #[test]
     fn only_listed_fields_and_numbers_are_kept() {
         tracing::subscriber::with_default(tracing_subscriber::registry().with(RecentLog), || {
-            tracing::error!(key = "cart:7", error = "Corruption: key 'cart:7'", peer = %"n2", count = 3, "it is damaged");
+            tracing::error!(key = "cart:7", error = "Corruption: key 'cart:7'", peer = %"n2", n = 3, "it is bad");
             tracing::warn!(error = %"No space left on device", file = "record cart:7", "it is full");
             tracing::debug!("cart:7");
         });
         let log = quorate_server::log::recent().concat();
-        assert!(log.contains("it is damaged key=(left out) error=(left out) peer=n2 count=3\n"), "{log}");
+        assert!(log.contains("it is bad key=(left out) error=(left out) peer=n2 n=3\n"), "{log}");
         assert!(log.contains("it is full error=No space left on device") && !log.contains("cart"), "{log}");
     }
 }

@@ -190,7 +190,8 @@ impl Search {
              `--workload expiry`, those of locks with `--workload lock`, those of watches with\n  \
              `--workload watch`, those of upgrades with `--workload upgrade`, those of backups with\n  \
              `--workload backup`, those of regions with `--workload regions`, those of change logs with\n  \
-             `--workload feed` or `staleness`, those of consensus with all workloads.\n\n\
+             `--workload feed` or `staleness`, those of self-healing with `--workload healing`, those of\n  \
+             impaired nodes with `--workload availability`, those of consensus with all workloads.\n\n\
              To see one:\n\n\
              ```sh\n\
              quorate sim --bug {} --seeds {seeds}    # exit code 9, and the command that repeats the run\n\

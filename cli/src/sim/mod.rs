@@ -91,8 +91,9 @@ pub(crate) struct Sim {
     bug: Option<Defect>,
 
     /// What the keys are for: eventual, linearizable, mixed, once, repair, membership, scan, expiry, lock, watch,
-    /// transactions, log, types, batch, upgrade, recovery, clock, backup, regions, feed or staleness [default: drawn by
-    /// the seed, one of the first four; with --bug the one under which it shows].
+    /// transactions, log, types, batch, upgrade, recovery, clock, backup, regions, feed, staleness, healing or
+    /// availability [default: drawn by the seed, one of the first four; with --bug the one under which it
+    /// shows].
     ///
     /// eventual: no linearizable operations. linearizable: registers with nothing else. mixed: both on one key. once:
     /// counters, which show what was applied twice. repair: all kinds of key, and no hints, so that replicas get what
@@ -105,6 +106,7 @@ pub(crate) struct Sim {
     /// clients have wrong clocks.
     /// backup: transactions or a log, while a client makes backups. regions: local levels, while regions change.
     /// feed: a consumer of the change feed keeps a copy. staleness: the same, with reads at within:T.
+    /// healing: twelve nodes die down to four. availability: one node is half broken, and no request may fail.
     #[arg(long, value_name = "KIND", value_parser = one_of(Traffic::ALL), hide_possible_values = true)]
     workload: Option<Traffic>,
 

@@ -72,7 +72,8 @@ impl Bucket {
         else {
             return None;
         };
-        let is_quick = link.health.slow_micros(false) <= self.inner.options.begin_micros;
+        let is_quick = link.health.slow_micros(false) <= self.inner.options.begin_micros
+            && self.inner.link_settings.round_trip_micros() == 0;
         let is_plain = |level: &Level| matches!(level, Level::One | Level::Quorum | Level::All);
         Some(level.unwrap_or(info.level)).filter(is_plain).filter(|_| is_quick && info.write_mode == WriteMode::Mixed)
     }

@@ -458,13 +458,7 @@ pub(crate) async fn drive<R: Request>(
     mut first_failure: Option<Box<Failure>>,
 ) -> Driven<R::Reply> {
     let nodes = candidates.iter().map(|link| link.node).collect();
-    let round_trip = inner.link_settings.round_trip_micros();
-    let is_default = inner.options.silence_micros == AttemptOptions::default().silence_micros;
-    let silence_micros = stretched(inner.options.silence_micros, if is_default { round_trip } else { 0 });
-    let silence_micros = silence_micros.saturating_mul(request.timeouts() as u64);
-    let first_round = if request.nature() == Nature::Announced { candidates[0].health.slow_micros(is_far) } else { 0 };
-    let options =
-        AttemptOptions { silence_micros, begin_micros: inner.options.begin_micros.max(first_round), ..inner.options };
+    let options = attempt_options(request, inner, (candidates[0], is_far));
     let mut machine = Attempts::new(options, nodes, request.nature(), request.first_attempt(), budget.deadline, seed);
     if let Some(sent_at) = budget.batch_sent_at {
         machine.follow_batch(sent_at);
@@ -528,6 +522,20 @@ pub(crate) async fn drive<R: Request>(
             _ => {}
         }
         machine.step(now, input, &mut effects, &mut notes);
+    }
+}
+
+/// Returns the time-outs of a request whose first attempt goes to `first`.
+fn attempt_options(request: &impl Request, inner: &Inner, (first, is_far): (&Link, bool)) -> AttemptOptions {
+    let AttemptOptions { silence_micros, begin_micros, .. } = inner.options;
+    let has_defaults = silence_micros == AttemptOptions::default().silence_micros;
+    let round_trip = if is_far && has_defaults { inner.link_settings.round_trip_micros() } else { 0 };
+    let first_round = if request.nature() == Nature::Announced { first.health.slow_micros(is_far) } else { 0 };
+    AttemptOptions {
+        silence_micros: stretched(silence_micros, round_trip).saturating_mul(request.timeouts() as u64),
+        // A write may have to be forwarded and announced before it begins.
+        begin_micros: begin_micros.max(first_round).max(2 * round_trip),
+        ..inner.options
     }
 }
 

@@ -48,7 +48,6 @@ use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer, ProposerPlan};
 use quorate_protocol::paxos::read::{Found, LinearizableRead};
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::quorum::read::{Read, ReadAnswer, is_behind_session};
-use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::quorum::undecided::UndecidedReplies;
 use quorate_protocol::quorum::write::{Write, WriteFailure, WriteFailureCause, Written};
 use quorate_protocol::replica::key::Key;
@@ -68,7 +67,7 @@ use crate::coordinator::commit_tracker::CommitTracker;
 use crate::coordinator::operation::{Kind, Task};
 use crate::coordinator::request::{Operation, Request, Response};
 use crate::env::Step;
-use crate::membership::failure_detector::round_trip;
+use crate::membership::failure_detector::RTT_MICROS_MAX;
 use crate::membership::placement::Location;
 use crate::membership::stalls;
 use crate::replica::Served;
@@ -480,7 +479,12 @@ impl<E: Env> Coordinator<E> {
     /// Takes the key's proposer, or makes one. `None` if there is no memory for the key's state.
     fn proposer_of(&mut self, effects: &mut Effects<'_, E>, key: &Key) -> Option<Box<Running<E>>> {
         let known = self.proposers.get(key).copied();
-        if let Some(operation) = known.and_then(|number| self.operations.remove(&number)) {
+        if let Some(mut operation) = known.and_then(|number| self.operations.remove(&number)) {
+            if let Machine::Propose(proposer, ..) = &mut operation.machine
+                && proposer.round_micros() > RTT_MICROS_MAX
+            {
+                proposer.set_round_micros(plan::round_micros(effects.node, &operation.task.location.homes));
+            }
             return Some(operation);
         }
         let (location, stored) = (effects.node.placement.location(key), key.stored());
@@ -491,13 +495,12 @@ impl<E: Env> Coordinator<E> {
         let held = Held::of_proposer(&effects.node.memory, bytes)?;
         // Only one proposer may use a prepared ballot.
         let prepared = self.prepared.remove(key);
-        let far_round = 2 * effects.node.nearest_quorum(&location.homes, Needed::majority(&location.homes));
         let plan = ProposerPlan {
             me: effects.node.me(),
             epoch: location.partition.epoch,
             since: location.partition.since,
             local,
-            rtt_micros: round_trip(effects.node.env.rtt_micros(&location.homes)).max(far_round),
+            rtt_micros: plan::round_micros(effects.node, &location.homes),
             homes: plan::acceptors(effects.node, &location.homes),
             write_mode: location.partition.write_mode,
             prepared,

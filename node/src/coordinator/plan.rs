@@ -9,6 +9,7 @@ use quorate_protocol::quorum::announce::Announcement;
 use quorate_protocol::quorum::read::{Read, ReadPlan};
 use quorate_protocol::quorum::route::{Route, route};
 use quorate_protocol::quorum::size::{ReadQuorum, WriteQuorum};
+use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::quorum::write::{Write, WritePlan};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
@@ -20,7 +21,7 @@ use quorate_ring::{NodeId, PreferenceList, Region};
 use super::Origin;
 use super::forwarding::without_coordinator;
 use crate::coordinator::request::{Operation, Request};
-use crate::membership::failure_detector::may_lack_writes;
+use crate::membership::failure_detector::{may_lack_writes, round_trip};
 use crate::membership::placement::Location;
 use crate::membership::{impairment, stalls};
 use crate::replica::{disk_latency, dots};
@@ -182,6 +183,11 @@ fn level_of(node: &Node<impl Env>, request: &Request<Key>) -> ScopedLevel {
     other.map_or(request.level, |region| ScopedLevel::new(Level::Quorum, Scope::Region(region)))
 }
 
+/// Estimates the length of a Paxos round with these replicas.
+pub(super) fn round_micros(node: &Node<impl Env>, homes: &PreferenceList) -> u64 {
+    round_trip(node.env.rtt_micros(homes)).max(2 * node.nearest_quorum(homes, Needed::majority(homes)))
+}
+
 /// The acceptors of a key: all its replicas, in whichever region the proposer is.
 pub(super) fn acceptors(node: &Node<impl Env>, homes: &PreferenceList) -> PreferenceList {
     let spans_regions = !node.options().has(Defect::LocalConsensus);
@@ -197,8 +203,8 @@ fn nearby(node: &Node<impl Env>, named: Option<Region>, homes: &PreferenceList) 
 }
 
 /// Chooses the replica to which a write of `key` is forwarded: a fit replica, if possible among `nearby`, and else
-/// `first`. Of the fit replicas, one that misses the fewest peers is chosen. A silent or slow replica is unfit, and so is
-/// a refilling one, which has no record to assign a dot from.
+/// `first`. Of the fit replicas, one that misses the fewest peers is chosen. A silent or slow replica is unfit, and so
+/// is a refilling one, which has no record to assign a dot from.
 fn responsive(node: &Node<impl Env>, key: &Key, nearby: Option<&PreferenceList>, first: NodeId) -> NodeId {
     let layout = node.layout();
     let placed = layout.of(layout.group(key.bucket(), key.stored().partition()));

@@ -26,7 +26,7 @@ const FIRST_SYNCS_MAX: u8 = 5;
 
 /// Shorter round-trip times count as equal, and so do longer ones for a proposer. In microseconds.
 const RTT_MICROS_MIN: u64 = 500;
-const RTT_MICROS_MAX: u64 = 50_000;
+pub(crate) const RTT_MICROS_MAX: u64 = 50_000;
 
 /// The failure detector for one peer.
 #[derive(Clone, Copy, Debug)]

@@ -168,7 +168,10 @@ pub(crate) fn serve_with(
 /// of that epoch, or if this process has drawn the epoch.
 fn may_revive(node: &Node<impl Env>, seen: &Context, reply: &ReplicaReply) -> bool {
     let ReplicaReply::State { siblings } = reply else { return false };
-    let is_new = |actor: Actor| matches!(actor, Actor::Node { node: by, epoch } if by == node.me() && node.provisional_epochs.has_drawn(epoch));
+    let is_new = |actor| match actor {
+        Actor::Node { node: by, epoch } => by == node.me() && node.provisional_epochs.has_drawn(epoch),
+        Actor::Chain(_) => false,
+    };
     node.identity.is_provisional()
         && !node.options().has(Defect::ProvisionalRevives)
         && siblings.context().each_actor().any(|actor| seen.highest(actor) == 0 && !is_new(actor))

@@ -13,9 +13,9 @@ use quorate_ring::NodeId;
 use super::{feed, relay, scan};
 use crate::admission::quota;
 use crate::env::Event;
-use crate::membership::lag;
+use crate::membership::{impairment, lag};
 use crate::message::{Calls, ReplicaCall, TaskRequest, TaskResponse};
-use crate::reconfiguration::{clear, layout, upgrade};
+use crate::reconfiguration::{clear, healing, layout, reachability, upgrade};
 use crate::repair::{sync, tombstones};
 use crate::replica::acknowledgement::until_durable;
 use crate::replica::loading::{Load, load_all};
@@ -82,7 +82,7 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         }
         TaskRequest::Store(layout) => layout::store_ahead(node, &layout).await.map(|()| TaskResponse::Done),
         TaskRequest::MarkDirectory(version) => upgrade::mark(node, version).await.map(|()| TaskResponse::Done),
-        TaskRequest::Reached => Ok(TaskResponse::Reached(crate::reconfiguration::reachability::reached_by(node))),
+        TaskRequest::Reached => Ok(TaskResponse::Reached(reachability::reached_by(node))),
         TaskRequest::Prints(leaves, after) => sync::prints(node, &leaves, after).await.map(TaskResponse::Prints),
         TaskRequest::DiskLatency(micros) => {
             disk_latency::hear(node, from, micros);
@@ -105,10 +105,8 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
             Box::pin(feed::replica::testify(node, *request)).await.map(TaskResponse::Changes)
         }
         TaskRequest::Holds(seen) => Ok(TaskResponse::Holds(feed::rollback::holds(node, seen))),
-        TaskRequest::View => Ok(TaskResponse::View(Box::new(crate::reconfiguration::healing::view(node)))),
-        TaskRequest::Misses(suspects, missed) => {
-            Ok(TaskResponse::Reached(crate::membership::impairment::hear(node, from, suspects, missed)))
-        }
+        TaskRequest::View => Ok(TaskResponse::View(Box::new(healing::view(node)))),
+        TaskRequest::Misses(peers, count) => Ok(TaskResponse::Reached(impairment::hear(node, from, peers, count))),
         TaskRequest::Runs(id) => Ok(TaskResponse::Runs(node.transactions.running.has(id))),
         TaskRequest::Backlog => Ok(TaskResponse::Backlog(lag::backlog(node, from).await)),
         TaskRequest::Stopping(incarnation) => {

@@ -1,9 +1,9 @@
 //! The transaction coordinator: runs the [commit protocol](super::commit) against the keys of the cluster.
 //!
-//! A step at a key goes to the key's first replica that is up and not [impaired](impairment), as the requests of clients
-//! do. So all proposals for a key meet in one queue. Each region has its own first replica. If that replica does not
-//! answer, this node proposes. A replica proposes a transaction of one key itself, as it does with the other writes that
-//! it gets.
+//! A step at a key goes to the key's first replica that is up and not [impaired](impairment), as the requests of
+//! clients do. So all proposals for a key meet in one queue. Each region has its own first replica. If that replica
+//! does not answer, this node proposes. A replica proposes a transaction of one key itself, as it does with the other
+//! writes that it gets.
 
 use std::collections::BTreeSet;
 use std::pin::pin;

@@ -15,7 +15,6 @@ use quorate_protocol::quorum::size::{ReadQuorum, WriteQuorum};
 use quorate_protocol::quorum::write::{Write, WriteFailure, WritePlan, Written};
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Mint, Minted, ReplicaReply, Seen, mint, needs_fresh_epoch};
-use quorate_protocol::version::context::Context;
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::version::siblings::Siblings;
 use quorate_protocol::{Actor, Defect, Dot, Outcome, ProtocolVersion};

@@ -57,7 +57,8 @@ pub struct User {
     pub grants: Vec<Grant>,
     /// The Argon2 hash of the user's password, as a PHC string.
     pub password: Option<String>,
-    /// The hashes of the user's [tokens](token), the oldest first. Tokens are random and long, so a fast hash is enough.
+    /// The hashes of the user's [tokens](token), the oldest first. Tokens are random and long, so a fast hash is
+    /// enough.
     pub tokens: Vec<Digest>,
     /// The user's quota: how much the user may ask of each node, and how much the keys that the user may write may
     /// hold.

@@ -274,6 +274,17 @@ impl Proposer {
         self.patience_micros = micros.map(|micros| micros + self.plan.rtt_micros);
     }
 
+    /// Returns the length of a round that the proposer reckons with, in microseconds.
+    #[must_use]
+    pub fn round_micros(&self) -> u64 {
+        self.plan.rtt_micros
+    }
+
+    /// Corrects [`Proposer::round_micros`]. The proposer of a busy key may outlive a slow link.
+    pub fn set_round_micros(&mut self, micros: u64) {
+        self.plan.rtt_micros = micros;
+    }
+
     /// Advances the round by one input. `confirmed` is what clients have confirmed to this node.
     pub fn step(&mut self, now: Tick, input: Input, confirmed: &Confirmed, out: &mut Out, pager: &Pager<'_>) {
         match input {

@@ -392,7 +392,8 @@ fn status(server: &Server) -> Status {
         writable: server.store.takes_values(),
         faults_enabled: server.faults_enabled,
         partitions: replica_count(&server.node.layout(), server.node.me()),
-        records: records.map_or(0, |(_, count)| count),
+        // The engine subtracts each deletion twice, so after many purges its estimate falls to zero.
+        records: records.map_or(0, |(_, count)| count).max(server.node.storage.with_trees(MerkleTrees::all_keys)),
         records_deleted: server.node.storage.with_trees(MerkleTrees::all_deleted),
         disk_bytes: server.store.disk_bytes().unwrap_or(0),
         requests_in_flight: server.node.in_flight.count() as u64,

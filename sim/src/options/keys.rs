@@ -58,7 +58,8 @@ pub enum Traffic {
     Feed,
     /// As `Feed`, and clients read at `within:T`.
     Staleness,
-    /// Keys of every kind on twelve nodes, which die one after the other until four are left. No operator replaces them.
+    /// Keys of every kind on twelve nodes, which die one after the other until four are left. No operator replaces
+    /// them.
     Healing,
     /// Keys of every kind or transactions, beside one node that is dead, paused, slow or half connected. No request may
     /// fail.

@@ -172,6 +172,7 @@ def test_format_1_is_converted_after_its_refusals(tmp_path):
         shop.until_ready()
         shop.refuses("bucket clear default --yes", "buckets can be cleared and removed only after")
         shop.refuses("node rate 1MiB", "moves have a rate only after")
+        shop.refuses("node heal-after 1h", "a cluster heals by itself only after")
         shop.refuses("upgrade finalize", "this cluster has a secret, and the caller")
         (tmp_path / "n2/identity.new").mkdir()
         shop.refuses("upgrade finalize --config n1.toml", "could not mark its data directory")

@@ -41,5 +41,6 @@ def test_the_bundle_has_all_nodes_that_answer_and_nothing_private(tmp_path):
     assert json.loads(files["status.json"])["safety"]["health"] == "degraded"
     assert any(it["request"] == "SET" for it in json.loads(files["n1/slow.json"]))
     assert "peer=n3" in files["n1/log.txt"] and 'slow_after = "1ms"' in files["n1/settings.toml"]
-    secrets = ["private-", "kim-password", "argon2", token, *(it.read_text().strip() for it in tmp_path.glob("tls/*secret*"))]
+    (cluster_secret,) = (it.read_text().strip() for it in tmp_path.glob("tls/*secret*"))
+    secrets = ["private-", "kim-password", "argon2", token, cluster_secret]
     assert [(name, it) for name, text in files.items() for it in secrets if it in text] == []

@@ -70,7 +70,8 @@ fn describe(node: NodeId, outlook: &Outlook) -> (&'static str, String) {
         Outlook::ReturnsIn(micros) => (
             "returning",
             format!(
-                "{node} is back, and gets its share of the keys again in {}, or at once with `quorate node keep {node}`",
+                "{node} is back, and gets its share of the keys again in {}, or at once with `quorate node keep \
+                 {node}`",
                 time(*micros)
             ),
         ),

@@ -13,7 +13,9 @@ use crate::output::json;
 pub(crate) async fn warnings(client: &Client, asked: impl Iterator<Item = NodeId>) -> Vec<String> {
     let report_of = async |node| Some((node, client.links_of(node).await.ok()??));
     let (mut slow, mut cut) = (BTreeMap::<NodeId, (u64, Vec<NodeId>)>::new(), Vec::new());
-    for (by, report) in join_all(asked.map(report_of)).await.into_iter().flatten() {
+    let reports = Vec::from_iter(join_all(asked.map(report_of)).await.into_iter().flatten());
+    let half = reports.len() / 2;
+    for (by, report) in reports {
         for (node, micros) in report.slow {
             let (longest, seen_by) = slow.entry(node).or_default();
             *longest = micros.max(*longest);
@@ -21,6 +23,8 @@ pub(crate) async fn warnings(client: &Client, asked: impl Iterator<Item = NodeId
         }
         cut.extend(report.half_connected.contains(&by).then_some(by));
     }
+    // If few nodes call a peer slow, their own links are as likely the cause.
+    slow.retain(|_, (_, seen_by)| seen_by.len() >= half);
     let slow = slow.into_iter().map(|(node, (micros, seen_by))| {
         let seen_by = json::nodes(seen_by).join(", ");
         format!("{node} is slow: a round trip from {seen_by} takes up to {}. Requests avoid it", Micros(micros))

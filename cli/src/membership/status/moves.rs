@@ -23,7 +23,7 @@ pub(super) struct RebalanceFields {
     /// The estimated time until rebalancing ends, at the pace so far.
     seconds_left: Option<u64>,
     paused: bool,
-    /// A new replica that does not answer.
+    /// A node that does not answer, and is a new replica, or a source that the copies need.
     #[serde(skip)]
     waits_for: Option<NodeId>,
 }
@@ -37,7 +37,9 @@ impl RebalanceFields {
         let ask = |node| async move { Some((node, client.move_progress_of(node).await.ok()??)) };
         let reports: BTreeMap<_, _> = join_all(asked.map(ask)).await.into_iter().flatten().collect();
         let lacking = lacking(layout, &reports);
-        let waits_for = lacking.keys().copied().find(|node| silent.contains(node));
+        let lacks_source = layout.safety(|node| !silent.contains(&node)).unavailable > 0;
+        let source = silent.iter().copied().find(|node| lacks_source && layout.replica_nodes().contains(node));
+        let waits_for = lacking.keys().copied().find(|node| silent.contains(node)).or(source);
         let by_partitions = (left * in_ms).checked_div(moved).map(|ms| ms.div_ceil(1_000));
         Self {
             partitions_moving: left,

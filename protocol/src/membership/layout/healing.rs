@@ -6,8 +6,8 @@
 //! **Rules.** Each member reports a [`View`]. A *majority* is one of the [active members](Layout::active_members).
 //! - *Upon a member that a majority has not reached for `heal_after`*: drain it, unless an [`Obstacle`] stands in the
 //!   way.
-//! - *Upon such a member serving again, and a majority reaching it* for [`RETURN_MICROS`], or for `heal_after` if that is
-//!   shorter: give the member its share again. So a member that flaps moves its keys at most once per `heal_after`.
+//! - *Upon such a member serving again, and a majority reaching it* for [`RETURN_MICROS`], or for `heal_after` if that
+//!   is shorter: give the member its share again. So a member that flaps moves its keys at most once per `heal_after`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

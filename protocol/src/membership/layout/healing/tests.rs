@@ -1,3 +1,5 @@
+//! Tests of self-healing: when a member is drained, what stands in the way, and what undoes the drain.
+
 use quorate_ring::{Member, Partitions, RingEpoch, RingSpec};
 
 use super::*;
