@@ -604,13 +604,11 @@ impl Inner {
             for report in join_all(channels.iter().map(|it| conditions::ask(it, within))).await.into_iter().flatten() {
                 settings.conditions.note(&report);
                 let until = inner.clock.now().after(3 * LINKS_EVERY);
-                report
-                    .slow
-                    .iter()
-                    .map(|(node, _)| node)
-                    .chain(&report.half_connected)
-                    .filter_map(|node| snapshot.links.get(node))
-                    .for_each(|it| it.health.impaired(until));
+                // A broken link between two regions leaves all their nodes half connected, and still the best for
+                // their own clients.
+                let half_connected = report.half_connected.iter().filter(|_| snapshot.regions.is_empty());
+                let impaired = report.slow.iter().map(|(node, _)| node).chain(half_connected);
+                impaired.filter_map(|node| snapshot.links.get(node)).for_each(|it| it.health.impaired(until));
             }
         });
     }

@@ -266,13 +266,14 @@ pub(crate) fn ranges(partitions: impl IntoIterator<Item = PartitionId>) -> Strin
 }
 
 /// An unreachable member that rebalancing may wait for, and the node that reports it. The copies of a drained member
-/// are taken from the other replicas, if those are a majority.
+/// that does not serve are taken from the other replicas, if those are a majority.
 async fn first_down(client: &Client, layout: &Layout) -> Option<(NodeId, NodeId)> {
     let answers = join_all(layout.members().keys().map(|node| client.status_of(*node))).await;
     let peers = answers.iter().flatten().flat_map(|status| status.peers.iter().map(|peer| (peer, status.node)));
     let is_spared = |node| {
         let has_leavers = layout.members().keys().any(|member| layout.is_going(*member));
         !has_leavers
+            && !answers.iter().flatten().any(|status| status.node == node && status.refusal.is_none())
             && layout.has_membership(node, Membership::Drained)
             && layout.safety(|it| it != node).unavailable == 0
     };

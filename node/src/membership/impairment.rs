@@ -137,7 +137,8 @@ async fn compare_with_peers(node: &Node<impl Env>) -> BTreeSet<NodeId> {
     if suspects.is_empty() || layout.version() < ProtocolVersion::V21 {
         return BTreeSet::new();
     }
-    reached.sort_by_cached_key(|peer| node.peers.distance(*peer));
+    // Each node asks the peers that follow its own id, so that the questions of a large cluster are spread.
+    reached.sort_by_cached_key(|peer| (node.is_far(*peer), *peer < node.me()));
     reached.truncate(if missed > 0 { usize::MAX } else { WITNESSES });
     let ask = |peer| node.env.ask(peer, TaskRequest::Misses(suspects.clone(), missed), note_within(node, peer));
     let answers = join_all(reached.into_iter().map(ask)).await.into_iter();

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
+use quorate_protocol::Tick;
 use quorate_protocol::membership::layout::{Contact, Group, Layout, Membership, View};
 use quorate_ring::NodeId;
 
@@ -11,6 +12,9 @@ use crate::env::Disk;
 use crate::message::{TaskRequest, TaskResponse};
 use crate::task::ask;
 use crate::{Env, Node};
+
+/// The longest pause between two looks at all views, in microseconds.
+const PAUSE_MAX: u64 = 10_000_000;
 
 /// Returns this node's report on its peers and its disk.
 pub fn view(node: &Node<impl Env>) -> View {
@@ -31,9 +35,11 @@ pub(super) fn contacts(node: &Node<impl Env>) -> BTreeMap<NodeId, Contact> {
     node.peers.all().iter().map(|peer| (peer.id, peer.contact(now))).collect()
 }
 
-/// Returns the layout after the step of healing that is due, if one is.
-pub(super) async fn next_step(node: &Node<impl Env>, layout: &Layout) -> Option<Layout> {
-    if !contacts(node).into_iter().any(|(peer, contact)| layout.may_heal(peer, contact, node.options())) {
+/// Returns the layout after the step of healing that is due, if one is. An obstacle may last for days, so after a look
+/// in vain the next one waits until `look_at`.
+pub(super) async fn next_step(node: &Node<impl Env>, layout: &Layout, look_at: &mut Tick) -> Option<Layout> {
+    let may_heal = |(peer, contact)| layout.may_heal(peer, contact, node.options());
+    if node.now() < *look_at || !contacts(node).into_iter().any(may_heal) {
         return None;
     }
     let view_of = async |peer| match ask(node, peer, TaskRequest::View).await {
@@ -42,7 +48,11 @@ pub(super) async fn next_step(node: &Node<impl Env>, layout: &Layout) -> Option<
     };
     let up = layout.others(node.me()).into_iter().filter(|peer| node.is_up(*peer));
     let views = join_all(up.map(view_of)).await.into_iter().flatten().chain([(node.me(), view(node))]).collect();
-    layout.next_healing(&views, node.options())
+    let next = layout.next_healing(&views, node.options());
+    if next.is_none() {
+        *look_at = node.now().after(layout.heal_after_micros().map_or(PAUSE_MAX, |after| PAUSE_MAX.min(after / 8)));
+    }
+    next
 }
 
 /// Logs the steps of healing that lie between two layouts.

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_anti_entropy::Part;
-use quorate_protocol::Defect;
 use quorate_protocol::api::failure::Reason;
 use quorate_protocol::api::message::NotChanged;
 use quorate_protocol::membership::layout::{Damage, Group, Layout, LayoutChange, LayoutRefusal, Objection};
@@ -25,6 +24,7 @@ use quorate_protocol::paxos::PaxosState;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::Role;
+use quorate_protocol::{Defect, Tick};
 use quorate_ring::{NodeId, PlacementError, RingEpoch};
 
 use super::{clear, healing, reachability, upgrade};
@@ -78,7 +78,7 @@ pub enum Stage {
 
 /// Proposes the layouts that are due, as long as the node runs.
 pub async fn run(node: &Node<impl Env>) {
-    let mut began = node.now();
+    let (mut began, mut heal_at) = (node.now(), node.now());
     for round in 1.. {
         node.env.sleep_until(began.after(node.settings.timing.step_every)).await;
         began = node.now();
@@ -87,7 +87,7 @@ pub async fn run(node: &Node<impl Env>) {
             continue;
         }
         let next = match without_damaged(node).await {
-            None => next_step(node, round).await,
+            None => next_step(node, round, &mut heal_at).await,
             refilling => refilling,
         };
         if (next.is_some() || register::is_to_read(&node.layout(), node.me(), round))
@@ -103,13 +103,13 @@ pub async fn run(node: &Node<impl Env>) {
 }
 
 /// The layout after all rebalancing steps that are due, if this node is the one to propose them.
-async fn next_step(node: &Node<impl Env>, round: u64) -> Option<Layout> {
+async fn next_step(node: &Node<impl Env>, round: u64, heal_at: &mut Tick) -> Option<Layout> {
     let (layout, is_up) = (node.layout(), |other| node.is_up(other));
     let gone = without(&layout, node.me(), || !node.disk.hint_targets().is_empty(), node.options());
     if gone.is_some() || !register::is_to_propose(&layout, node.me(), is_up, round) {
         return gone;
     }
-    if let healed @ Some(_) = healing::next_step(node, &layout).await {
+    if let healed @ Some(_) = healing::next_step(node, &layout, heal_at).await {
         return healed;
     }
     let ring = Some(node.placement.map()).filter(|map| map.layout.epoch() == layout.epoch())?.ring.clone();
