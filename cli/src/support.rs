@@ -24,7 +24,7 @@ use crate::output;
 /// The directory that the archive unpacks to.
 const DIRECTORY: &str = "quorate-support";
 
-/// Collect what a bug report needs from all nodes, in one archive.
+/// Collect an archive for a bug report.
 ///
 /// The archive has the status of the cluster, its members and buckets, and each node's settings, metrics, slow requests
 /// and recent log lines. It holds no secret, no key and no value. It does hold addresses, paths, and the names of

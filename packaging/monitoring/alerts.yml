@@ -159,8 +159,8 @@ groups:
           summary: >-
             Some partitions lack a copy, whichever node looks. The cluster survives fewer failures than it should.
           description: >-
-            Run `quorate status`. Start the node that is down, or wait until a rebuilt node is filled. If a node is gone
-            for good, use `quorate node replace`.
+            Run `quorate status`, which says when the cluster heals by itself, or why it waits. Start the node that is
+            down, or wait until a rebuilt node is filled. If a node is gone for good, use `quorate node replace`.
       - alert: QuorateDamagedFile
         expr: >-
           quorate_damaged_files > 0

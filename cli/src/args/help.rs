@@ -48,7 +48,7 @@ fn json_fields() -> String {
 }
 
 fn overview(command: &Command) -> String {
-    let mut text = "Quorate is a replicated key-value store. Each request chooses its consistency.\n\n".to_owned();
+    let mut text = "Quorate is a replicated key-value store. Each request chooses its consistency.\n".to_owned();
     text += &format!("{HEADING}Usage:{HEADING:#} quorate COMMAND [--cluster HOST:PORT] [--output json] [OPTIONS]\n");
     for (heading, examples) in EXAMPLES.split("\n\n").filter_map(|task| task.split_once('\n')) {
         text += &format!("\n{HEADING}{heading}:{HEADING:#}\n");
