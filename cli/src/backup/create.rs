@@ -38,6 +38,9 @@ const HOLD_MICROS_MIN: u64 = 250_000;
 const FAILURES_MAX: u32 = 30;
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// After so many failures in a row, the command says why it waits.
+const FAILURES_UNTOLD: u32 = 3;
+
 /// The time for one call, unless `--timeout` names another. A node rests after each page while it has clients.
 const CALL_WITHIN: Duration = Duration::from_secs(30);
 
@@ -217,6 +220,8 @@ async fn by_snapshots(
             Err(Interrupted::Cluster(error)) if error.is_retryable() && failures < FAILURES_MAX => {
                 if failures == 1 && furthest.is_some() {
                     output::note(format_args!("the snapshot is lost; taking another: {error}"));
+                } else if failures == FAILURES_UNTOLD {
+                    output::note(format_args!("no snapshot yet; trying for half a minute: {error}"));
                 }
             }
             Err(Interrupted::Cluster(error)) if error.is_retryable() && missing.is_empty() => {

@@ -10,39 +10,45 @@
 //! - *Upon such a write*: acknowledge it only when each former replica has the layout. That replica reads no more.
 //! - *Upon such a read*: first bring the copy of each former replica to a majority of the present ones. Begin again if
 //!   the key moves meanwhile.
+//! - *Upon a page of such a scan*: do the same for the first keys of the range that each former replica lists. End the
+//!   page where the shortest list ends.
+//! - *Upon a snapshot at `all`*: refuse it. The backup tries again.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use quorate_protocol::api::failure::{Failure, Outcome, Reason, ReplicaReport, ReplicaStatus};
-use quorate_protocol::membership::layout::Placed;
+use quorate_protocol::membership::layout::{Layout, Placed};
 use quorate_protocol::quorum::tally::Needed;
-use quorate_protocol::replica::key::Key;
+use quorate_protocol::replica::key::{Key, StoredPart};
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{Access, Defect, Level, ScopedLevel, Tick};
+use quorate_protocol::{Access, Defect, ScopedLevel, Tick};
 use quorate_ring::NodeId;
 
 use super::{peer, scan};
 use crate::admission::in_flight::Permit;
-use crate::coordinator::request::{Request, Response};
-use crate::message::{Calls, ReplicaCall, TaskRequest, TaskResponse};
+use crate::coordinator::request::{Operation, Request, Response};
+use crate::message::{Calls, RangeRequest, ReplicaCall, TaskRequest, TaskResponse};
 use crate::{Env, Node, coordinator};
 
-/// Whether a level is the partner of one that takes less than a majority. Of two replicas, `quorum` takes all.
+/// The most keys with a value that one former replica hands over for one page of a scan.
+const PAGE_KEYS_MAX: u32 = 256;
+
+/// Whether a level needs the former replicas of a key.
 #[inline]
 pub(super) fn count_for(key: &Key, level: ScopedLevel, access: Access) -> bool {
-    let replicas = key.bucket().replicas;
-    match level.base() {
-        Level::All | Level::Counts { .. } => {
-            level.base().needed(access, replicas).is_ok_and(|it| it > replicas.div_ceil(2))
-        }
-        Level::Quorum => replicas == 2 && !level.scope().is_regional(),
-        Level::Any | Level::One | Level::Linearizable => false,
-    }
+    level.needs_former_replicas(access, key.bucket().replicas)
 }
 
 /// Where a key lives, without the former replicas that were declared lost.
 fn placed(node: &Node<impl Env>, key: &Key) -> Result<Placed, Failure> {
+    placed_part(node, key.stored().part())
+}
+
+fn placed_part(node: &Node<impl Env>, part: StoredPart) -> Result<Placed, Failure> {
     let layout = node.layout();
-    let mut placed = layout.of_part(key.stored().part()).ok_or(Refusal::UnknownBucket)?.clone();
+    let mut placed = layout.of_part(part).ok_or(Refusal::UnknownBucket)?.clone();
     placed.leaving.retain(|former| !layout.is_given_up(*former));
     Ok(placed)
 }
@@ -102,6 +108,61 @@ pub(super) async fn read(
             return Ok(response);
         }
     }
+}
+
+/// Prepares a page of a scan, so that it also finds what only a former replica holds. Returns the last key up to which
+/// the range is prepared, or `None` if all of it is.
+pub(super) async fn hand_over_range(
+    node: &Node<impl Env>,
+    request: &RangeRequest,
+    (level, deadline): (ScopedLevel, Tick),
+) -> Result<Option<Bytes>, Failure> {
+    let replicas = node.layout().bucket_in(request.bucket).map_or(0, |bucket| bucket.replicas);
+    if !level.needs_former_replicas(Access::Read, replicas) || node.options().has(Defect::FormerReplicaNotRead) {
+        return Ok(None);
+    }
+    let mut by_former = BTreeMap::<NodeId, BTreeMap<_, Placed>>::new();
+    for partition in &request.partitions {
+        let placed = placed_part(node, (request.bucket, *partition))?;
+        for former in &placed.leaving {
+            by_former.entry(*former).or_default().insert(*partition, placed.clone());
+        }
+    }
+    let from = async |(former, parts): (NodeId, BTreeMap<_, Placed>)| {
+        let failed = |status| failure(parts.values().next().expect("it has a partition"), former, status);
+        if !node.is_up(former) {
+            return Err(failed(ReplicaStatus::Down));
+        }
+        let (partitions, keys_max) = (parts.keys().copied().collect(), request.keys_max.min(PAGE_KEYS_MAX));
+        let list = RangeRequest { partitions, keys_max, with_values: false, ..request.clone() };
+        let page = scan::ask(node, former, list, deadline).await.map_err(failed)?;
+        if let Some((_, refusal)) = page.refused.into_iter().find(|(_, refusal)| *refusal != Refusal::Stranger) {
+            return Err(failed(ReplicaStatus::Refused(refusal)));
+        }
+        for keys in page.keys.chunks(scan::page::READS_MAX) {
+            let one = async |held: &scan::page::HeldKey| {
+                let key = node.key(request.bucket, held.key.clone()).ok_or(Refusal::UnknownBucket)?;
+                let operation = Operation::Read { seen: None };
+                let placed = parts.get(&held.partition).ok_or(Refusal::Malformed)?;
+                hand_over(node, &Request { key, level, deadline, operation }, placed, former).await
+            };
+            try_join_all(Vec::from_iter(keys.iter().map(one))).await?;
+        }
+        Ok(page.until)
+    };
+    let ends = try_join_all(Vec::from_iter(by_former.into_iter().map(from))).await?;
+    Ok(ends.into_iter().flatten().min_by(|a, b| request.range.end.order.of(a, b)))
+}
+
+/// Refuses a snapshot at `all` of a part that a former replica has yet to hand over.
+pub(crate) fn check_handed_over(
+    layout: &Layout,
+    part: StoredPart,
+    is_up: impl Fn(NodeId) -> bool,
+) -> Result<(), Failure> {
+    let Some(placed) = layout.of_part(part) else { return Ok(()) };
+    let Some(&former) = placed.leaving.iter().find(|former| !layout.is_given_up(**former)) else { return Ok(()) };
+    Err(failure(placed, former, if is_up(former) { ReplicaStatus::Waiting } else { ReplicaStatus::Down }))
 }
 
 /// Brings a former replica's copy of one key to a majority.

@@ -12,6 +12,7 @@ use quorate_protocol::replica::Refusal;
 use quorate_protocol::{BucketId, Level, ProtocolVersion, ScopedLevel, Tick};
 use quorate_ring::NodeId;
 
+use super::former_replicas;
 use crate::coordinator::request::{Operation, Request};
 use crate::env::Disk;
 use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
@@ -47,8 +48,13 @@ pub async fn page<M>(
     }
     request.keys_max = request.keys_max.min(KEYS_MAX);
     loop {
-        let plan = ScanPlan { finishes, ..plan(node, &request, level, deadline)? };
-        let page = attempt(node, &request, plan, &reserve).await;
+        let page = async {
+            let end = Box::pin(former_replicas::hand_over_range(node, &request, (level, deadline))).await?;
+            let plan = ScanPlan { finishes, ..plan(node, &request, level, deadline)? };
+            let page = attempt(node, &request, plan, &reserve).await?;
+            Ok(page.up_to(end, request.range.end.order))
+        };
+        let page = page.await;
         if !page.as_ref().is_err_and(has_moved) {
             return Ok(with_entries(node, &request, page?, deadline).await);
         }
@@ -180,7 +186,7 @@ async fn carry_out(
     }
 }
 
-async fn ask(
+pub(super) async fn ask(
     node: &Node<impl Env>,
     to: NodeId,
     request: RangeRequest,

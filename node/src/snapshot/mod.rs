@@ -117,6 +117,9 @@ async fn begin(
     let mut quorums = Quorums::new(&layout, level, !node.options().has(Defect::BackupOfMinority));
     let left_out = BTreeSet::from_iter(left_out.iter().filter_map(|bucket| layout.keyspace(*bucket)));
     quorums.open.retain(|part, _| !left_out.contains(&part.0));
+    for part in quorums.open.keys().filter(|_| level == Level::All) {
+        crate::service::former_replicas::check_handed_over(&layout, *part, |former| node.is_up(former))?;
+    }
     let asked = quorums.reachable(|replica| node.is_up(replica))?;
     let freeze = |to| {
         let response = ask(node, to, id, Request::Freeze { epoch: layout.epoch(), hold_micros }, hold_micros);

@@ -18,7 +18,7 @@ use quorate_ring::Region;
 use serde::{Deserialize, Serialize};
 
 use crate::api::staleness::StalenessBound;
-use crate::{InvalidLevel, Level, ProtocolVersion};
+use crate::{Access, InvalidLevel, Level, ProtocolVersion};
 
 /// Among which replicas [`Level::Quorum`] needs a majority. Other levels ignore it. In a bucket without regions, only
 /// `Within` differs from `Cluster`.
@@ -100,6 +100,20 @@ impl ScopedLevel {
     #[must_use]
     pub fn new(level: Level, scope: Scope) -> Self {
         Self { level, scope: if level == Level::Quorum { scope } else { Scope::Cluster } }
+    }
+
+    /// Whether the level also needs the nodes from which a key has just moved, until they have handed the key over.
+    /// That holds for the partner of a level that takes less than a majority. Of two replicas, `quorum` takes all.
+    #[inline]
+    #[must_use]
+    pub fn needs_former_replicas(self, access: Access, replicas: u8) -> bool {
+        match self.level {
+            Level::All | Level::Counts { .. } => {
+                self.level.needed(access, replicas).is_ok_and(|it| it > replicas.div_ceil(2))
+            }
+            Level::Quorum => replicas == 2 && !self.scope.is_regional(),
+            Level::Any | Level::One | Level::Linearizable => false,
+        }
     }
 
     /// The level without its scope.

@@ -6,7 +6,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use quorate_node::service;
-use quorate_protocol::api::message::WriteContext;
+use quorate_protocol::api::message::{ScanRequest, WriteContext};
+use quorate_protocol::api::range::Range;
 use quorate_protocol::{Attempt, Body, ClientId, Level, OpId};
 use quorate_ring::{NodeId, PreferenceList};
 
@@ -15,7 +16,7 @@ use crate::call::{Mutation, Request, values};
 use crate::driver::{SimNode, WALL_BEGIN_MS};
 use crate::fault::{Episode, Fault};
 use crate::judge::Violation;
-use crate::message::Key;
+use crate::message::{BUCKET, Key};
 use crate::options::Traffic;
 
 const KEY: Key = Key(0);
@@ -81,7 +82,7 @@ impl World {
         let at_all = self.put(stayer, (self.op(1), Attempt(0)), Level::All);
         at_all.and_then(|value| self.missed(&value, former, Level::One)).or_else(|| {
             let value = self.put(former, (self.op(2), Attempt(0)), Level::One)?;
-            self.missed(&value, stayer, Level::All)
+            self.missed_by_scan(&value, stayer).or_else(|| self.missed(&value, stayer, Level::All))
         })
     }
 
@@ -110,6 +111,25 @@ impl World {
         let found = self.get(node, level).filter(|found| !found.contains(value))?;
         let words = format!("after a move, a read at {level} through {node} shows {found:?}, and not {value:?}");
         Some(Violation::new("acknowledged-write-not-seen", words))
+    }
+
+    fn missed_by_scan(&mut self, value: &Bytes, node: NodeId) -> Option<Violation> {
+        let scan = ScanRequest {
+            bucket: BUCKET,
+            range: Range::default(),
+            partition: None,
+            with_values: true,
+            keys_max: 100,
+            level: Some(Level::All.into()),
+            finishes: false,
+            micros_left: DEADLINE_MICROS,
+            shows_newest: false,
+        };
+        let page = self.run_task(node, async move |node| service::scan(node, scan).await.ok())?;
+        let found = page.keys.into_iter().find(|it| it.key == KEY.name()).map(|it| it.found).transpose().ok()?;
+        let found = found.map(|it| values(&it.siblings)).unwrap_or_default();
+        let words = format!("after a move, a scan at all through {node} shows {found:?}, and not {value:?}");
+        (!found.contains(value)).then(|| Violation::new("acknowledged-write-not-seen", words))
     }
 
     fn op(&self, seq: u64) -> OpId {

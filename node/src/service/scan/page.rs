@@ -54,7 +54,7 @@ pub const KEYS_MAX: u32 = 4_096;
 pub const PAGE_BYTES: usize = 1 << 20;
 
 /// Keys of a page that are read at a time.
-const READS_MAX: usize = 64;
+pub(crate) const READS_MAX: usize = 64;
 
 /// A request's time is divided by this number to give the time that is left for the reply to reach the client.
 const REPLY_TIME_DIVISOR: u64 = 8;
@@ -179,13 +179,13 @@ impl HeldPage {
 /// The replica does not own the partition at that epoch, or is repairing the partition.
 pub fn may_list(partition: &PartitionRecord, epoch: RingEpoch) -> Result<(), Refusal> {
     match partition.role {
-        Role::Home if epoch < partition.since || epoch > partition.epoch => {
+        Role::Home | Role::Leaving if epoch < partition.since || epoch > partition.epoch => {
             Err(Refusal::OtherEpoch { here: partition.epoch })
         }
-        Role::Home => Ok(()),
+        // A coordinator at such an epoch knows of the move, and asks a former replica only for what it alone may hold.
+        Role::Home | Role::Leaving => Ok(()),
         Role::Refilling => Err(Refusal::Damaged),
-        // Newer writes go to other nodes.
-        Role::Leaving | Role::Stranger => Err(Refusal::Stranger),
+        Role::Stranger => Err(Refusal::Stranger),
     }
 }
 
@@ -306,6 +306,18 @@ pub struct ScanPage {
     pub next: Option<Bytes>,
     /// The level that the scan reached, and what each replica did.
     pub receipt: Receipt,
+}
+
+impl ScanPage {
+    /// Ends the page at the key `end`, unless the page ends earlier.
+    #[must_use]
+    pub fn up_to(mut self, end: Option<Bytes>, order: Order) -> Self {
+        if let Some(end) = end.filter(|end| self.next.as_ref().is_none_or(|next| order.of(end, next).is_lt())) {
+            self.keys.retain(|(key, _)| order.of(key, &end).is_le());
+            self.next = Some(end);
+        }
+        self
+    }
 }
 
 /// The state of the request to one replica of a partition.
@@ -632,7 +644,7 @@ impl Scan {
         let reason = if is_late {
             Reason::TimedOut { needed, answered }
         } else if self.requests.is_empty() {
-            let alive = part.quorum.homes().iter().filter(|replica| !self.plan.down.contains(replica)).count();
+            let alive = part.quorum.needed().shown_count(part.quorum.homes(), |it| !self.plan.down.contains(&it));
             Reason::Unreachable { needed, alive: u8::try_from(alive).unwrap_or(u8::MAX) }
         } else {
             Reason::Unavailable { needed, answered }
