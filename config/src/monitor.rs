@@ -87,7 +87,9 @@ impl std::str::FromStr for Endpoint {
 
 impl std::fmt::Display for Endpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&mask_logins(&self.0))
+        // Some collectors take their secret in the query.
+        let (url, query) = self.0.split_once('?').map_or((&*self.0, ""), |(url, _)| (url, "?***"));
+        write!(f, "{}{query}", mask_logins(url))
     }
 }
 

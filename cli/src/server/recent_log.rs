@@ -11,7 +11,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// The fields whose text is made of names of nodes and buckets, addresses, paths, sizes and fixed words.
-const HARMLESS: [&str; 27] = [
+const HARMLESS: [&str; 28] = [
     "message",
     "address",
     "advice",
@@ -19,13 +19,13 @@ const HARMLESS: [&str; 27] = [
     "block_cache",
     "bucket",
     "bug",
+    "caller",
     "changed",
     "database",
     "directory",
     "disk",
     "door",
     "epoch",
-    "file",
     "member",
     "members",
     "memory",
@@ -34,10 +34,11 @@ const HARMLESS: [&str; 27] = [
     "path",
     "peer",
     "protocol",
-    "reason",
     "refusal",
     "trouble",
     "version",
+    "warning",
+    "why",
     "write_buffer",
 ];
 
@@ -55,18 +56,22 @@ fn line_of(event: &Event<'_>) -> Option<String> {
     if level > Level::INFO || !target.starts_with("quorate") {
         return None;
     }
-    let mut line = Line(format!("{} {level} {target}:", humantime::format_rfc3339_micros(SystemTime::now())));
+    let text = format!("{} {level} {target}:", humantime::format_rfc3339_micros(SystemTime::now()));
+    let mut line = Line { text, is_of_peer: event.fields().any(|field| field.name() == "peer") };
     event.record(&mut line);
-    Some(line.0 + "\n")
+    Some(line.text + "\n")
 }
 
-struct Line(String);
+struct Line {
+    text: String,
+    is_of_peer: bool,
+}
 
 impl Line {
     fn add(&mut self, field: &Field, value: impl fmt::Display) {
         let _a_string_takes_all = match field.name() {
-            "message" => write!(self.0, " {value}"),
-            name => write!(self.0, " {name}={value}"),
+            "message" => write!(self.text, " {value}"),
+            name => write!(self.text, " {name}={value}"),
         };
     }
 }
@@ -74,11 +79,16 @@ impl Line {
 impl Visit for Line {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let text = format!("{value:?}");
-        // The storage engine names a key as "key", and the store names a damaged one as "record".
-        let is_plain_error =
-            || field.name() == "error" && !["key", "record"].iter().any(|it| text.to_lowercase().contains(it));
-        let is_harmless = HARMLESS.contains(&field.name()) && !(field.name() == "file" && text.contains("record"));
-        self.add(field, if is_harmless || is_plain_error() { &text } else { "(left out)" });
+        // The storage engine names a key as "key", and the store names a damaged one as "record". A URL may have a
+        // secret in its query.
+        let is_harmless = match field.name() {
+            "error" => !["key", "record", "://"].iter().any(|it| text.to_lowercase().contains(it)),
+            "file" => !text.contains("record"),
+            // The reason for refusing a client names the client's key.
+            "reason" => self.is_of_peer,
+            name => HARMLESS.contains(&name),
+        };
+        self.add(field, if is_harmless { &text } else { "(left out)" });
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
@@ -105,6 +115,7 @@ mod tests {
         tracing::subscriber::with_default(tracing_subscriber::registry().with(RecentLog), || {
             tracing::error!(key = "cart:7", error = "Corruption: key 'cart:7'", peer = %"n2", n = 3, "it is bad");
             tracing::warn!(error = %"No space left on device", file = "record cart:7", "it is full");
+            tracing::warn!(reason = "bo lacks the right write:default/cart:7", "request denied");
             tracing::debug!("cart:7");
         });
         let log = quorate_server::log::recent().concat();

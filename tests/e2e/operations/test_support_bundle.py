@@ -9,7 +9,7 @@ from nodes import Nodes
 OPTIONS = (
     "--set=monitor.slow_after=1ms",
     "--set=log.filter=debug",
-    "--set=trace.endpoint=http://kim:private-login@127.0.0.1:9",
+    "--set=trace.endpoint=http://kim:private-login@127.0.0.1:9/v1/traces?key=private-query",
     "--set=trace.headers=x-api-key=private-header",
 )
 
@@ -29,6 +29,8 @@ def test_the_bundle_has_all_nodes_that_answer_and_nothing_private(tmp_path):
             for _ in range(20):
                 assert redis("SET", "private-key", "private-value") == "OK"
                 redis("EVAL", "redis.log(redis.LOG_WARNING, ARGV[1]) return 1", 1, "private-key", "private-value")
+        nodes.run("put", "private-key", "private-value", login=nodes.user("bo", "read:default"), node=1, code=10)
+        assert not nodes.http("PUT", "/v1/kv/default/private-key", user="bo", data="private-value").ok
         nodes.kill(3)
         assert "admin:*" in nodes.run("support-bundle", "denied.tar.gz", login=login, code=10)
         assert "lacks n3" in nodes.run("support-bundle")
@@ -41,6 +43,7 @@ def test_the_bundle_has_all_nodes_that_answer_and_nothing_private(tmp_path):
     assert json.loads(files["status.json"])["safety"]["health"] == "degraded"
     assert any(it["request"] == "SET" for it in json.loads(files["n1/slow.json"]))
     assert "peer=n3" in files["n1/log.txt"] and 'slow_after = "1ms"' in files["n1/settings.toml"]
+    assert any("request denied" in text for text in files.values())
     (cluster_secret,) = (it.read_text().strip() for it in tmp_path.glob("tls/*secret*"))
     secrets = ["private-", "kim-password", "argon2", token, cluster_secret]
     assert [(name, it) for name, text in files.items() for it in secrets if it in text] == []
