@@ -20,7 +20,7 @@ pub enum LoginRefusal {
     #[error("this cluster has users: log in with a certificate, a password or a token")]
     NoLogin,
     /// The name, the password or the token is wrong.
-    #[error("wrong user name, password or token")]
+    #[error("wrong user name, password or token; or the token has expired, or was revoked")]
     Wrong,
     /// The login was not looked at.
     #[error(

@@ -22,7 +22,7 @@ enum TokenError {
     #[error("tokens can expire only after `quorate upgrade finalize`")]
     NoExpiry,
     #[error(
-        "{0} has {TOKENS_MAX} tokens, which is the limit. `quorate user tokens {0}` lists them, and `quorate user \
+        "a user may have {TOKENS_MAX} tokens at most. `quorate user tokens {0}` lists those of {0}, and `quorate user \
          revoke {0} --only ID` ends one"
     )]
     TooMany(UserName),
@@ -36,7 +36,7 @@ pub(super) fn lifetime(text: &str) -> Result<Duration, &'static str> {
     time.ok_or("give a time from 1s to 100 years, such as 12h or 90d")
 }
 
-fn now_s(client: &Client) -> u64 {
+pub(super) fn now_s(client: &Client) -> u64 {
     client.now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
@@ -94,7 +94,8 @@ pub(super) fn list(client: &Client, layout: &Layout, name: &UserName, output: Ou
 /// Finds the token that `--only` names.
 pub(super) fn named(layout: &Layout, name: &UserName, id: &str) -> Result<Digest, CliError> {
     let mut tokens = find(layout, name).map_err(CliError::usage)?.tokens.into_iter();
-    let found = tokens.find(|it| id == OLDEST || token::id(it).eq_ignore_ascii_case(id));
+    let is_token = |it: &Digest| token::stored(id, token::expires_s(it)) == *it;
+    let found = tokens.find(|it| id == OLDEST || token::id(it).eq_ignore_ascii_case(id) || is_token(it));
     found.ok_or_else(|| CliError::usage(TokenError::Unknown(name.clone())))
 }
 

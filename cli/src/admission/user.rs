@@ -7,7 +7,7 @@ use argon2::password_hash::SaltString;
 use argon2::{Argon2, PasswordHasher};
 use clap::{Args, Subcommand};
 use quorate_client::Client;
-use quorate_protocol::admission::users::token::id as token_id;
+use quorate_protocol::admission::users::token::{has_expired, id as token_id};
 use quorate_protocol::admission::users::{AccessChange, AccessRefusal, Grant, User, UserName};
 use quorate_protocol::membership::layout::{Layout, LayoutChange};
 use quorate_rpc::login::SECRET_BYTES_MAX;
@@ -57,7 +57,8 @@ enum Action {
     /// Revokes all tokens and certificates issued to a user so far, or one token.
     Revoke {
         name: UserName,
-        /// Ends only the token with this id, as `quorate user tokens` shows it; or the `oldest` one.
+        /// Ends only the token with this id, as `quorate user tokens` shows it. ID may also be the token
+        /// itself, or `oldest`.
         #[arg(long, value_name = "ID")]
         only: Option<String>,
         /// Say what would be lost, and change nothing.
@@ -125,7 +126,7 @@ pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<Exit,
         return Err(CliError::new(Exit::Denied, UserError::NoAdmin));
     }
     match command.action {
-        Action::List => print(&before, None, globals.output),
+        Action::List => print(&client, &before, None, globals.output),
         Action::Add(wanted) if before.access().users.contains_key(&wanted.name) => {
             Err(CliError::usage(AccessRefusal::Exists(wanted.name)))
         }
@@ -186,7 +187,7 @@ async fn set(
         user.quota = wanted.limits.over(user.quota);
         Ok(LayoutChange::Access(AccessChange::SetUser(wanted.name.clone(), user)))
     };
-    print(&*layout::change(client, None, change).await?, Some(&wanted.name), output)
+    print(client, &*layout::change(client, None, change).await?, Some(&wanted.name), output)
 }
 
 /// Reads a password, and returns its hash.
@@ -217,15 +218,17 @@ async fn end(client: &Client, change: impl Fn(u64) -> AccessChange, output: Outp
     let layout = layout::change(client, None, |_| Ok(LayoutChange::Access(change(at_s)))).await?;
     // Certificates are dated in whole seconds. One that is issued right after this command must be valid.
     tokio::time::sleep(Duration::from_secs(at_s + 1).saturating_sub(now())).await;
-    print(&layout, None, output)
+    print(client, &layout, None, output)
 }
 
-fn print(layout: &Layout, only: Option<&UserName>, output: Output) -> Result<(), CliError> {
+fn print(client: &Client, layout: &Layout, only: Option<&UserName>, output: Output) -> Result<(), CliError> {
+    let now_s = token::now_s(client);
     let users = layout.access().users.iter().filter(|(name, _)| only.is_none_or(|only| only == *name));
+    let valid = |tokens: &[_]| tokens.iter().filter(|it| !has_expired(it, now_s)).count();
     if output == Output::Json {
         let fields = |(name, user): (&UserName, &User)| {
             json!({
-                "name": name, "rights": user.grants, "password": user.password.is_some(), "tokens": user.tokens.len(),
+                "name": name, "rights": user.grants, "password": user.password.is_some(), "tokens": valid(&user.tokens),
                 "operations_per_second": user.quota.rates.operations, "bytes_per_second": user.quota.rates.bytes,
                 "keys_max": user.quota.keys, "bytes_max": user.quota.bytes,
             })
@@ -239,7 +242,7 @@ fn print(layout: &Layout, only: Option<&UserName>, output: Output) -> Result<(),
         table.row([
             name.to_string(),
             password,
-            tokens.len().to_string(),
+            valid(tokens).to_string(),
             shown(quota.rates.operations),
             shown(quota.rates.bytes),
             grants,

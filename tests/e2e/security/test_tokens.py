@@ -25,10 +25,11 @@ def test_one_token_ends_and_the_others_go_on(nodes):
     assert "user revoke app --only ID" in nodes.run("user", "token", "app", code=2)
     assert [it["id"] for it in nodes.json("user", "tokens", "app")["tokens"]] == [it["id"] for it in tokens]
     nodes.run("user", "revoke", "app", "--only", tokens[1]["id"], "--dry-run")
-    assert tokens[1]["token"] not in nodes.run("user", "revoke", "app", "--only", tokens[1]["token"], code=2)
+    assert "app.typo" not in nodes.run("user", "revoke", "app", "--only", "app.typo", code=2)
+    nodes.run("user", "revoke", "app", "--only", tokens[4]["token"])
     nodes.run("user", "revoke", "app", "--only", "oldest")
     nodes.run("user", "revoke", "app", "--only", tokens[2]["id"])
-    assert [gets_in(nodes, it) for it in tokens[:4]] == [False, True, False, True]
+    assert [gets_in(nodes, it) for it in tokens[:5]] == [False, True, False, True, False]
 
 
 def test_an_expired_token_ends_its_open_connections_and_frees_its_place(nodes):
@@ -43,5 +44,6 @@ def test_an_expired_token_ends_its_open_connections_and_frees_its_place(nodes):
         assert redis("GET", "cart") != "tea"
     assert gets_in(nodes, lasting)
     eventually(lambda: [it["expired"] for it in nodes.json("user", "tokens", "job")["tokens"]] == [False, True])
+    assert [it["tokens"] for it in nodes.json("user", "list")["users"] if it["name"] == "job"] == [1]
     nodes.run("user", "token", "job")
     assert [it["expires"] for it in nodes.json("user", "tokens", "job")["tokens"]] == [lasting["expires"], None]
