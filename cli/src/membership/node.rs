@@ -242,6 +242,8 @@ enum NotMade {
     OtherName { cluster: String },
     #[error("{node} keeps its keys: somebody has undone this change. Do not stop it; see `quorate node list`")]
     Undone { node: NodeId },
+    #[error("{node} is down, so the cluster has drained it again. Start it; it then gets its share by itself")]
+    DrainedAgain { node: NodeId },
 }
 
 /// Runs the command.
@@ -344,14 +346,20 @@ pub(super) async fn carry_out(client: &Client, wanted: LayoutChange, how: &How) 
     if !how.no_wait {
         let begun = Instant::now();
         until_rebalanced(client).await?;
+        let (_, layout) = newest(client).await?;
+        if let LayoutChange::Member(MemberChange::Stay { node }) = wanted
+            && layout.is_drained_by_healing(node)
+        {
+            return Err(CliError::new(Exit::Failure, NotMade::DrainedAgain { node }));
+        }
         if let LayoutChange::Member(MemberChange::Leave { node } | MemberChange::Drain { node }) = wanted
-            && newest(client).await?.1.members().get(&node).is_some_and(|site| site.membership == Membership::Stays)
+            && layout.members().get(&node).is_some_and(|site| site.membership == Membership::Stays)
         {
             return Err(CliError::new(Exit::Failure, NotMade::Undone { node }));
         }
         output::note(format_args!("all keys have moved after {:.1} s", begun.elapsed().as_secs_f64()));
-        for node in newest(client).await?.1.awaited_former_replicas() {
-            output::note(format_args!("{node} is drained, and does not answer. {}", still_needed(node)));
+        for node in layout.awaited_former_replicas() {
+            output::note(format_args!("{node} is drained, and does not answer. {}", still_needed(&layout, node)));
         }
     }
     Ok(())

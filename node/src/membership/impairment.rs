@@ -52,7 +52,10 @@ pub(crate) fn missed_by(node: &Node<impl Env>, member: NodeId) -> u8 {
 
 /// Returns the slow peers, each with its round trip in microseconds.
 pub fn slow_peers(node: &Node<impl Env>) -> Vec<(NodeId, u64)> {
-    node.peers.all().iter().filter(|it| is_slow(node, it.id)).map(|it| (it.id, it.distance.recent_micros())).collect()
+    let peers = node.peers.all();
+    let slow = peers.iter().filter(|it| is_slow(node, it.id)).map(|it| (it.id, it.distance.recent_micros()));
+    // A fast heartbeat may have come since the last verdict.
+    slow.filter(|(_, micros)| *micros > NEAR_MICROS_MAX).collect()
 }
 
 /// Returns the half connected members that are up. This node may be one of them.

@@ -14,7 +14,7 @@ def cluster_of(home, count):
     with Nodes(home, tls=False, started=False) as nodes:
         for node in members:
             nodes.configure(node, members)
-            nodes.start(node, "--init", "--set=cluster.partitions=16")
+            nodes.start(node, "--init", "--enable-faults", "--set=cluster.partitions=16")
         nodes.until_ready()
         for key in range(KEYS):
             assert nodes.http("PUT", f"/v1/kv/default/k{key}?level=all", data="v").ok
@@ -57,14 +57,43 @@ def test_nodes_die_one_after_the_other_and_a_survivor_restarts(tmp_path):
 
 def test_a_node_that_returns_hands_over_its_writes_and_gets_its_share_back(tmp_path):
     with cluster_of(tmp_path, 4) as nodes:
-        nodes.run("node", "heal-after", "2s")
+        pairs = [pair for other in ("n1", "n2", "n3") for pair in (("n4", other), (other, "n4"))]
+        assert nodes.http("PUT", "/v1/faults", json=[{"from": a, "to": b, "cut": True} for a, b in pairs]).ok
+        keys = (f"solo{key}" for key in range(8))
+        solo = [key for key in keys if nodes.http("PUT", f"/v1/kv/default/{key}?level=one", node=4, data="v").ok]
+        assert solo
         nodes.kill(4)
+        assert nodes.http("DELETE", "/v1/faults").ok
+        nodes.run("node", "heal-after", "2s")
         until_healing(nodes, "n4", "replaced")
         assert "drained by healing" in nodes.run("node", "list")
+        assert "drained it again" in nodes.run("node", "keep", "n4", "--yes", code=1)
+
+        def scan():
+            return nodes.http("GET", "/v1/kv/default?level=all&prefix=solo")
+
+        assert scan().status_code == 503
+        assert "cannot reach n4" in nodes.run("backup", "create", "backups", "--level", "all", code=6)
         nodes.start(4)
+        assert [it["key"] for it in eventually(scan).json()["items"]] == solo
         eventually(lambda: nodes.json("node", "list")["nodes"][3]["partitions"] >= 10)
         assert_all_are_read(nodes, "all")
         assert "the others copy its keys" in nodes.log(1)
+
+
+def test_status_names_the_buckets_that_healing_cannot_make_whole(tmp_path):
+    with cluster_of(tmp_path, 4) as nodes:
+        nodes.run("bucket", "create", "pairs", "--replicas", "2")
+        nodes.run("node", "heal-after", "2s")
+        nodes.kill(4)
+        until_healing(nodes, "n4", "replaced", "`quorum` waits too: bucket pairs")
+        assert nodes.json("status")["safety"]["health"] == "unavailable"
+        nodes.start(4)
+        eventually(lambda: nodes.json("node", "list")["nodes"][3]["partitions"] >= 10)
+        nodes.run("bucket", "create", "singles", "--replicas", "1")
+        eventually(lambda: nodes.json("status")["safety"]["health"] == "healthy")
+        nodes.kill(4)
+        assert "node recover --lost n4" in until_healing(nodes, "n4", "replaced", "or moved: bucket singles")
 
 
 def test_status_says_why_healing_waits_and_a_drain_by_hand_ends_well(tmp_path):

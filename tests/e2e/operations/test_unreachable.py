@@ -60,7 +60,7 @@ def test_it_is_forgotten_until_the_other_node_restarts(nodes):
     nodes.start(1, *ALONE)
     eventually(lambda: "stays" in nodes.run("node", "list", code=None, node=1))
     told = nodes.run("node", "recover", "--accept-data-loss", "--confirm", "shop", node=1)
-    assert "nothing that one has acknowledged is lost" in told
+    assert "nothing that a majority has acknowledged is lost" in told
 
 
 def test_a_new_bucket_begins_on_the_nodes_that_are_reached(tmp_path):

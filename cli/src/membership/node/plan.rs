@@ -103,7 +103,7 @@ pub(super) fn of_recovery(layout: &Layout, gone: &BTreeSet<NodeId>) -> String {
         let Loss { most, all } = layout.loss(bucket, gone);
         lines.push(format!("bucket {}:", bucket.name));
         lines.push(match most.len() {
-            0 => "  a majority of every partition is left: nothing that one has acknowledged is lost".to_owned(),
+            0 => "  a majority of every partition is left: nothing that a majority has acknowledged is lost".to_owned(),
             lost => format!("  of {lost} of {count} partitions no majority is left: {}", ranges(most)),
         });
         if !all.is_empty() {
@@ -129,7 +129,8 @@ pub(super) fn of_recovery(layout: &Layout, gone: &BTreeSet<NodeId>) -> String {
 fn levels(routes: &[Route], up: &BTreeSet<NodeId>, down: impl Iterator<Item = NodeId>) -> [String; 2] {
     let failing = |needed: fn(&PreferenceList) -> Needed, dies: Option<NodeId>| {
         let is_met = |replicas| needed(replicas).is_met(replicas, |node| up.contains(&node) && Some(node) != dies);
-        routes.iter().filter(|route| !is_met(route.from) || !is_met(route.to)).count()
+        let failing = routes.iter().filter(|route| !is_met(route.from) || !is_met(route.to));
+        BTreeSet::from_iter(failing.map(|route| route.partition)).len()
     };
     let down = json::nodes(down).join(", ");
     let meanwhile = match (failing(Needed::all, None), failing(Needed::majority, None)) {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use futures::future::join_all;
 use quorate_client::Client;
-use quorate_protocol::Options;
 use quorate_protocol::membership::layout::{DiskState, Layout, Obstacle, Outlook};
+use quorate_protocol::{BucketProperties, Options};
 use quorate_ring::NodeId;
 use serde::Serialize;
 
@@ -33,10 +33,10 @@ pub(super) async fn ask(client: &Client, layout: &Layout, silent: &[NodeId]) -> 
     let outlooks = layout.outlooks(&views, Options::default());
     let awaited = Vec::from_iter(layout.awaited_former_replicas().filter(|node| !outlooks.contains_key(node)));
     let awaited = awaited.into_iter().map(|node| match silent.contains(&node) {
-        true => (node, ("awaited", format!("{node} is drained. {}", still_needed(node)))),
+        true => (node, ("awaited", format!("{node} is drained. {}", still_needed(layout, node)))),
         false => (node, ("awaited", format!("{node} is drained, and still hands over its last writes"))),
     });
-    let members = outlooks.iter().map(|(node, outlook)| (*node, describe(*node, outlook))).chain(awaited);
+    let members = outlooks.iter().map(|(node, outlook)| (*node, describe(layout, *node, outlook))).chain(awaited);
     let disks = views.iter().filter_map(|(node, view)| Some((*node, disk_trouble(*node, view.disk)?)));
     members
         .chain(disks)
@@ -45,14 +45,32 @@ pub(super) async fn ask(client: &Client, layout: &Layout, silent: &[NodeId]) -> 
 }
 
 /// Says what a drained member that is down is still needed for.
-pub(crate) fn still_needed(node: NodeId) -> String {
+pub(crate) fn still_needed(layout: &Layout, node: NodeId) -> String {
+    let buckets = |copies: u8| {
+        let holds = |bucket: &&BucketProperties| {
+            let mut placed = layout.partitions().iter().map(|partition| layout.of(layout.group(bucket, partition)));
+            bucket.replicas == copies && placed.any(|it| it.homes.contains(node) || it.leaving.contains(&node))
+        };
+        Vec::from_iter(layout.buckets().values().filter(holds).map(|it| format!("bucket {}", it.name))).join(", ")
+    };
+    let (single, double) = (buckets(1), buckets(2));
+    let mut text = format!(
+        "{node} may hold the only copy of a write at `one`, so the level `all` and the purge of deleted keys wait for \
+         it. "
+    );
+    if !double.is_empty() {
+        text += &format!("With two copies, `quorum` waits too: {double}. ");
+    }
+    if single.is_empty() {
+        return format!("{text}If {node} is gone for good: `quorate node remove {node} --lost`");
+    }
     format!(
-        "It may hold the only copy of a write at `one`, so the level `all` and the purge of deleted keys wait for it. \
-         If it is gone for good: `quorate node remove {node} --lost`"
+        "{text}With one copy, its keys cannot be read or moved: {single}. If {node} is gone for good, `quorate node \
+         recover --lost {node}` gives those keys up"
     )
 }
 
-fn describe(node: NodeId, outlook: &Outlook) -> (&'static str, String) {
+fn describe(layout: &Layout, node: NodeId, outlook: &Outlook) -> (&'static str, String) {
     let time = |micros: u64| humantime::format_duration(Duration::from_secs(micros.div_ceil(1_000_000).max(1)));
     match outlook {
         Outlook::DrainIn(micros) => {
@@ -65,7 +83,7 @@ fn describe(node: NodeId, outlook: &Outlook) -> (&'static str, String) {
             ("copying", format!("{node} has been down for too long, so the other nodes copy its keys"))
         }
         Outlook::Replaced => {
-            ("replaced", format!("the other nodes have replaced the copies of {node}. {}", still_needed(node)))
+            ("replaced", format!("the other nodes have taken over from {node}. {}", still_needed(layout, node)))
         }
         Outlook::ReturnsIn(micros) => (
             "returning",

@@ -10,6 +10,7 @@ use quorate_ring::NodeId;
 
 use super::{Group, Layout, Placed};
 use crate::quorum::level::majority;
+use crate::{Access, Level, ScopedLevel};
 
 /// The safety of all keys, as one node sees the cluster. `Display` gives the verdict and the figures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +19,8 @@ pub struct Safety {
     pub partitions: usize,
     /// Partitions with fewer whole copies in reach than their bucket keeps. A copy that is being filled is not whole.
     pub under_replicated: usize,
-    /// Partitions without a majority in reach. Their keys cannot be served at `quorum` or `linearizable`.
+    /// Partitions without a majority in reach. Their keys cannot be served at `quorum` or `linearizable`. With two
+    /// copies, a partition also counts while `quorum` waits for a former replica.
     pub unavailable: usize,
     /// How many further nodes may fail, whichever nodes these are, before some partition lacks a majority.
     pub failures_tolerated: usize,
@@ -46,7 +48,10 @@ impl Layout {
             if copies < self.replicas(group).into() {
                 under_replicated.insert(group.partition);
             }
-            let spare = placed.beyond_majority(serves);
+            let needs_former =
+                ScopedLevel::from(Level::Quorum).needs_former_replicas(Access::Read, self.replicas(group));
+            let lacks_former = placed.leaving.iter().any(|former| !serves(*former) && !self.is_given_up(*former));
+            let spare = placed.beyond_majority(serves).filter(|_| !(needs_former && lacks_former));
             if spare.is_none() {
                 unavailable.insert(group.partition);
             }
