@@ -26,6 +26,9 @@ const LONG_MICROS: u64 = HEAL_AFTER_MICROS + 4_000_000;
 /// The time within which the cluster must have healed.
 const WITHIN_MICROS: u64 = 240_000_000;
 
+/// The time within which a step of healing that is under way takes effect.
+const STEP_MICROS: u64 = 2_000_000;
+
 const SURVIVORS: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
@@ -59,7 +62,8 @@ impl World {
             self.trace.say(self.now, format_args!("{victim} dies for good"));
             self.may_be_drained.insert(victim);
             self.destroy(victim);
-            self.run_until(self.now.after(random.below(LONG_MICROS)));
+            // The victim may be drained from an absence, and the step that gives it its share back may be under way.
+            self.run_until(self.now.after(STEP_MICROS + random.below(LONG_MICROS - STEP_MICROS)));
             self.work(operations / 2, self.now.after(LONG_MICROS));
             violation = violation.or_else(|| self.until("not-replaced", |world| world.unhealed(&alive)));
             self.may_be_drained.clear();
