@@ -59,12 +59,32 @@ pub fn unanswered(
     Failure { reason, outcome, replicas: replicas.collect() }
 }
 
+/// Returns the failure of a forwarded write as the client should see it. `is_reachable` says whether the forwarding
+/// node reaches enough replicas. If so, only the chosen replica is cut off, so the failure must not be `Unreachable`,
+/// at which a client gives up.
+#[must_use]
+pub fn passed_on(failure: Failure, is_reachable: impl FnOnce() -> bool) -> Failure {
+    match failure.reason {
+        Reason::Unreachable { needed, alive } if is_reachable() => {
+            Failure { reason: Reason::Unavailable { needed, answered: alive }, ..failure }
+        }
+        _ => failure,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use quorate_protocol::Level;
     use quorate_ring::RingEpoch;
 
     use super::*;
+
+    #[test]
+    fn a_write_forwarded_to_a_replica_that_is_cut_off_is_worth_another_attempt() {
+        let failure = Failure::refused(Reason::Unreachable { needed: 2, alive: 1 });
+        assert_eq!(passed_on(failure.clone(), || true).reason, Reason::Unavailable { needed: 2, answered: 1 });
+        assert_eq!(passed_on(failure.clone(), || false), failure);
+    }
 
     /// At the end of a move, a Redis client was told "0 of 2 needed replicas are reachable" while all nodes were up.
     #[test]

@@ -1,7 +1,10 @@
-//! Impaired peers: nodes that are up, but slow or half connected. Requests avoid them wherever another replica will do.
+//! Impaired peers: nodes that are up, but slow, flapping or half connected. Requests avoid them wherever another
+//! replica will do.
 //!
 //! **Rules.**
 //! - A peer is *slow* if its heartbeats take many times as long as those of the other peers in its region.
+//! - A peer *flaps* if it went down twice within half a minute, and until it has stayed up for as long. Work that is
+//!   forwarded to it would be held up at each outage.
 //! - *While this node misses peers*, because they are down or slow: ask a few other peers whether they miss them too.
 //! - A node is *half connected* if it misses a peer that another node reaches well. It tells all its peers how many it
 //!   misses. So all nodes prefer the same replica as a key's proposer: the first of those that miss the fewest.
@@ -24,6 +27,9 @@ use crate::{Env, Node};
 /// A slow peer takes more than this many times the median round trip of its region.
 const SLOW_FACTOR: u64 = 8;
 
+/// Two outages within this time make a peer flap, in microseconds.
+const FLAP_MICROS: u64 = 30_000_000;
+
 /// The number of peers that a node asks about the peers that it misses.
 const WITNESSES: usize = 3;
 
@@ -37,6 +43,28 @@ pub(crate) struct Impairment {
     /// The number of live peers that the node misses, by its own report.
     missed: AtomicU8,
     reported_at: AtomicU64,
+    /// Whether the node has gone down since the last look at it.
+    pub(super) has_fallen: AtomicBool,
+    /// Until this tick a further outage makes the node flap.
+    fell_until: AtomicU64,
+    flaps: AtomicBool,
+}
+
+impl Impairment {
+    fn judge_outages(&self, now: Tick) {
+        let (has_fallen, fell_lately) = (self.has_fallen.swap(false, Relaxed), now.0 < self.fell_until.load(Relaxed));
+        if has_fallen {
+            self.fell_until.store(now.after(FLAP_MICROS).0, Relaxed);
+        }
+        if has_fallen || !fell_lately {
+            self.flaps.store(fell_lately, Relaxed);
+        }
+    }
+}
+
+/// Whether a peer flaps.
+pub(crate) fn flaps(node: &Node<impl Env>, peer: NodeId) -> bool {
+    node.peers.with_impairment(peer, |it| it.flaps.load(Relaxed)) == Some(true)
 }
 
 /// Whether a peer is slow.
@@ -103,7 +131,7 @@ pub async fn run(node: &Node<impl Env>) {
     join(judge, report).await;
 }
 
-/// Finds the slow peers, measures the cluster's round trip, and forgets old reports.
+/// Finds the slow and the flapping peers, measures the cluster's round trip, and forgets old reports.
 fn judge_peers(node: &Node<impl Env>) {
     let (peers, mut by_region) = (node.peers.all(), BTreeMap::<_, Vec<u64>>::new());
     for peer in peers.iter().filter(|peer| peer.is_up()) {
@@ -118,6 +146,7 @@ fn judge_peers(node: &Node<impl Env>) {
                 .get(&node.region_of(peer.id))
                 .is_some_and(|all| is_outlier(peer.distance.recent_micros(), all));
         peer.impairment.is_slow.store(is_slow, Relaxed);
+        peer.impairment.judge_outages(node.now());
         if node.now().since(Tick(peer.impairment.reported_at.load(Relaxed))) > valid_micros {
             peer.impairment.missed.store(0, Relaxed);
         }
@@ -151,6 +180,18 @@ async fn compare_with_peers(node: &Node<impl Env>) -> BTreeSet<NodeId> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_peer_flaps_from_its_second_outage_until_it_has_been_steady() {
+        let peer = Impairment::default();
+        let look = |(second, has_fallen): (u64, bool)| {
+            peer.has_fallen.store(has_fallen, Relaxed);
+            peer.judge_outages(Tick(second * 1_000_000));
+            peer.flaps.load(Relaxed)
+        };
+        assert_eq!([(1, true), (2, false), (40, true)].map(look), [false; 3]);
+        assert_eq!([(50, true), (79, false), (80, false)].map(look), [true, true, false]);
+    }
 
     #[test]
     fn a_peer_is_slow_only_beside_fast_ones() {

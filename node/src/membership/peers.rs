@@ -94,6 +94,7 @@ impl Peer {
         if detector.is_up() != before.is_up() {
             self.is_up.store(detector.is_up(), Ordering::Relaxed);
             *lock(&self.unchanged_since) = None;
+            self.impairment.has_fallen.fetch_or(before.is_up(), Ordering::Relaxed);
             self.stall.end();
             self.handoff_now.raise();
         }

@@ -72,9 +72,12 @@ pub(crate) fn is_late(node: &Node<impl Env>, peer: NodeId, now: Tick) -> bool {
     })
 }
 
-/// Whether work may be forwarded to a member: it is up, and neither silent nor slow.
+/// Whether work may be forwarded to a member: it is up, and is not silent, slow or flapping.
 pub(crate) fn is_responsive(node: &Node<impl Env>, member: NodeId) -> bool {
-    node.is_up(member) && !is_silent(node, member) && !impairment::is_slow(node, member)
+    node.is_up(member)
+        && !is_silent(node, member)
+        && !impairment::is_slow(node, member)
+        && !impairment::flaps(node, member)
 }
 
 fn is_silent(node: &Node<impl Env>, peer: NodeId) -> bool {

@@ -13,6 +13,7 @@ use quorate_protocol::api::since;
 use quorate_protocol::client::hedging::gains_from_hedge;
 use quorate_protocol::paxos::operation::{Decision, Done};
 use quorate_protocol::paxos::{Change, Confirmation};
+use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Refusal, Seen};
@@ -22,7 +23,7 @@ use quorate_protocol::{
 
 use super::{check_horizon, deadline, former_replicas, locate, open};
 use crate::admission::in_flight::{Permit, admit, admit_level, admit_weak};
-use crate::coordinator::forwarding::unanswered;
+use crate::coordinator::forwarding::{passed_on, unanswered};
 use crate::coordinator::request::{Extras, Operation, Request, Response, WritePolicy};
 use crate::coordinator::{Forward, Origin};
 use crate::env::{Detail, Ending, Event, Op};
@@ -262,14 +263,26 @@ async fn forward<E: Env>(
         let detail = Detail { forwarded_to: Some(replica), ..pending.detail(receipt) };
         node.env.observe(Event::Forwarded(pending.op, pending.level, pending.begun, Ending::of(answer), &detail));
     };
-    stalls::forwarded(node, replica, give_up_from, call).await.inspect(report).unwrap_or_else(|no_answer| {
-        let (layout, took) = (node.layout(), node.now().since(pending.begun));
-        let homes = &layout.of(layout.group(pending.key.bucket(), pending.key.stored().partition())).homes;
-        let failure = unanswered(no_answer, is_retry, (replica, needed), homes, took, node.options());
-        let detail = Detail { forwarded_to: Some(replica), ..pending.detail(None) };
-        node.env.observe(Event::Answered(pending.op, pending.level, pending.begun, Ending::Failed(&failure), &detail));
-        Err(failure)
-    })
+    let answer =
+        stalls::forwarded(node, replica, give_up_from, call).await.inspect(report).unwrap_or_else(|no_answer| {
+            let (layout, took) = (node.layout(), node.now().since(pending.begun));
+            let homes = &layout.of(layout.group(pending.key.bucket(), pending.key.stored().partition())).homes;
+            let failure = unanswered(no_answer, is_retry, (replica, needed), homes, took, node.options());
+            let detail = Detail { forwarded_to: Some(replica), ..pending.detail(None) };
+            node.env.observe(Event::Answered(
+                pending.op,
+                pending.level,
+                pending.begun,
+                Ending::Failed(&failure),
+                &detail,
+            ));
+            Err(failure)
+        });
+    let is_reachable = || {
+        let homes = node.placement.location(&pending.key).homes;
+        Needed::at(pending.level, Access::Write, &homes).is_ok_and(|it| it.is_met(&homes, |it| node.is_up(it)))
+    };
+    answer.map_err(|failure| passed_on(failure, is_reachable))
 }
 
 fn check_write<E: Env>(node: &Node<E>, request: &WriteRequest) -> Result<Checked, Failure> {
