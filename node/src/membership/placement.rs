@@ -11,6 +11,7 @@ use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
 use futures::lock::MutexGuard;
 use quorate_protocol::api::bucket::Counts;
+use quorate_protocol::api::failure::{Failure, Reason, ReplicaReport, ReplicaStatus};
 use quorate_protocol::membership::layout::{Layout, Placed};
 use quorate_protocol::membership::rebalance::partition_record;
 use quorate_protocol::membership::register;
@@ -226,6 +227,16 @@ impl Placement {
             Some(overrides) => (overrides.locate)(bucket, key),
         }
     }
+}
+
+/// The failure of a request for which one former replica is missing.
+pub(crate) fn former_missing(placed: &Placed, former: NodeId, status: ReplicaStatus) -> Failure {
+    let answered = u8::try_from(placed.homes.len()).unwrap_or(u8::MAX);
+    let reason = match status {
+        ReplicaStatus::Down => Reason::Unreachable { needed: answered.saturating_add(1), alive: answered },
+        _ => Reason::Unavailable { needed: answered.saturating_add(1), answered },
+    };
+    Failure { replicas: vec![ReplicaReport { status, ..ReplicaReport::not_asked(former) }], ..reason.into() }
 }
 
 impl<E: Env> Node<E> {

@@ -12,14 +12,13 @@
 //!   the key moves meanwhile.
 //! - *Upon a page of such a scan*: do the same for the first keys of the range that each former replica lists. End the
 //!   page where the shortest list ends.
-//! - *Upon a snapshot at `all`*: refuse it. The backup tries again.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
-use quorate_protocol::api::failure::{Failure, Outcome, Reason, ReplicaReport, ReplicaStatus};
-use quorate_protocol::membership::layout::{Layout, Placed};
+use quorate_protocol::api::failure::{Failure, Outcome, Reason, ReplicaStatus};
+use quorate_protocol::membership::layout::Placed;
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::key::{Key, StoredPart};
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
@@ -29,6 +28,7 @@ use quorate_ring::NodeId;
 use super::{peer, scan};
 use crate::admission::in_flight::Permit;
 use crate::coordinator::request::{Operation, Request, Response};
+use crate::membership::placement::former_missing;
 use crate::message::{Calls, RangeRequest, ReplicaCall, TaskRequest, TaskResponse};
 use crate::{Env, Node, coordinator};
 
@@ -53,26 +53,21 @@ fn placed_part(node: &Node<impl Env>, part: StoredPart) -> Result<Placed, Failur
     Ok(placed)
 }
 
-/// The failure of a request for which one former replica is missing.
-fn failure(placed: &Placed, former: NodeId, status: ReplicaStatus) -> Failure {
-    let answered = u8::try_from(placed.homes.len()).unwrap_or(u8::MAX);
-    let reason = match status {
-        ReplicaStatus::Down => Reason::Unreachable { needed: answered.saturating_add(1), alive: answered },
-        _ => Reason::Unavailable { needed: answered.saturating_add(1), answered },
-    };
-    Failure { replicas: vec![ReplicaReport { status, ..ReplicaReport::not_asked(former) }], ..reason.into() }
-}
-
 /// Whether a write waits for the former replicas.
 fn are_told(node: &Node<impl Env>) -> bool {
     !node.options().has(Defect::FormerReplicaNotTold)
+}
+
+/// Whether a read asks the former replicas.
+fn are_read(node: &Node<impl Env>) -> bool {
+    !node.options().has(Defect::FormerReplicaNotRead)
 }
 
 /// Refuses a write that could not be acknowledged, because a former replica is down.
 pub(super) fn check_reachable(node: &Node<impl Env>, key: &Key) -> Result<(), Failure> {
     let placed = placed(node, key)?;
     match placed.leaving.iter().find(|former| !node.is_up(**former)) {
-        Some(down) if are_told(node) => Err(failure(&placed, *down, ReplicaStatus::Down)),
+        Some(down) if are_told(node) => Err(former_missing(&placed, *down, ReplicaStatus::Down)),
         _ => Ok(()),
     }
 }
@@ -86,7 +81,9 @@ pub(super) async fn tell(node: &Node<impl Env>, key: &Key, deadline: Tick) -> Re
     let tell = |former| async move {
         match node.env.ask(former, TaskRequest::Ping, deadline.since(node.now())).await {
             Ok(TaskResponse::Done) => Ok(()),
-            other => Err(Failure { outcome: Outcome::Unknown, ..failure(placed, former, scan::status_of(other)) }),
+            other => {
+                Err(Failure { outcome: Outcome::Unknown, ..former_missing(placed, former, scan::status_of(other)) })
+            }
         }
     };
     try_join_all(placed.leaving.iter().copied().filter(|former| *former != node.me()).map(tell)).await.map(drop)
@@ -100,7 +97,7 @@ pub(super) async fn read(
 ) -> Result<Response, Failure> {
     loop {
         let before = placed(node, &request.key)?;
-        for former in before.leaving.iter().filter(|_| !node.options().has(Defect::FormerReplicaNotRead)) {
+        for former in before.leaving.iter().filter(|_| are_read(node)) {
             hand_over(node, &request, &before, *former).await?;
         }
         let response = coordinator::run(node, request.clone(), std::mem::take(&mut permit)).await?;
@@ -118,7 +115,7 @@ pub(super) async fn hand_over_range(
     (level, deadline): (ScopedLevel, Tick),
 ) -> Result<Option<Bytes>, Failure> {
     let replicas = node.layout().bucket_in(request.bucket).map_or(0, |bucket| bucket.replicas);
-    if !level.needs_former_replicas(Access::Read, replicas) || node.options().has(Defect::FormerReplicaNotRead) {
+    if !level.needs_former_replicas(Access::Read, replicas) || !are_read(node) {
         return Ok(None);
     }
     let mut by_former = BTreeMap::<NodeId, BTreeMap<_, Placed>>::new();
@@ -129,7 +126,7 @@ pub(super) async fn hand_over_range(
         }
     }
     let from = async |(former, parts): (NodeId, BTreeMap<_, Placed>)| {
-        let failed = |status| failure(parts.values().next().expect("it has a partition"), former, status);
+        let failed = |status| former_missing(parts.values().next().expect("it has a partition"), former, status);
         if !node.is_up(former) {
             return Err(failed(ReplicaStatus::Down));
         }
@@ -154,24 +151,13 @@ pub(super) async fn hand_over_range(
     Ok(ends.into_iter().flatten().min_by(|a, b| request.range.end.order.of(a, b)))
 }
 
-/// Refuses a snapshot at `all` of a part that a former replica has yet to hand over.
-pub(crate) fn check_handed_over(
-    layout: &Layout,
-    part: StoredPart,
-    is_up: impl Fn(NodeId) -> bool,
-) -> Result<(), Failure> {
-    let Some(placed) = layout.of_part(part) else { return Ok(()) };
-    let Some(&former) = placed.leaving.iter().find(|former| !layout.is_given_up(**former)) else { return Ok(()) };
-    Err(failure(placed, former, if is_up(former) { ReplicaStatus::Waiting } else { ReplicaStatus::Down }))
-}
-
 /// Brings a former replica's copy of one key to a majority.
 async fn hand_over(node: &Node<impl Env>, read: &Request<Key>, placed: &Placed, former: NodeId) -> Result<(), Failure> {
     let delta = match ask(node, former, read, ReplicaRequest::Read { strict: None }).await {
         Ok(ReplicaReply::State { siblings }) if !siblings.is_empty() => siblings,
         // A node that refuses as `Stranger` has handed all its keys over meanwhile.
         Ok(_) | Err(ReplicaStatus::Refused(Refusal::Stranger)) => return Ok(()),
-        Err(status) => return Err(failure(placed, former, status)),
+        Err(status) => return Err(former_missing(placed, former, status)),
     };
     let (homes, store) = (&placed.homes, ReplicaRequest::Replicate { strict: None, delta });
     let stored = join_all(homes.iter().map(|replica| ask(node, replica, read, store.clone()))).await;

@@ -13,7 +13,7 @@
 mod bounded;
 mod draft;
 pub mod feed;
-pub(crate) mod former_replicas;
+mod former_replicas;
 pub mod guard;
 pub mod peer;
 mod query;

@@ -28,7 +28,7 @@ use std::sync::{Arc, Mutex};
 use futures::StreamExt;
 use futures::future::{join, join_all, try_join_all};
 use futures::stream::FuturesUnordered;
-use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::api::failure::{Failure, Reason, ReplicaStatus};
 use quorate_protocol::api::snapshot::{
     HOLD_MICROS_MAX, KeyPage, Query, Selection, SnapshotId, SnapshotKey, SnapshotReply, SnapshotRequest, Sums,
 };
@@ -45,6 +45,7 @@ use self::collections::Reader;
 use self::message::{Frozen, FrozenAt, Request, Response};
 use self::participant::{LEASE_MICROS, Local, SNAPSHOTS_MAX};
 use self::recovery::Recovered;
+use crate::membership::placement::former_missing;
 use crate::message::{NoAnswer, TaskRequest, TaskResponse};
 use crate::task::{Signal, lock, wait};
 use crate::transaction::commit::is_long;
@@ -118,7 +119,7 @@ async fn begin(
     let left_out = BTreeSet::from_iter(left_out.iter().filter_map(|bucket| layout.keyspace(*bucket)));
     quorums.open.retain(|part, _| !left_out.contains(&part.0));
     for part in quorums.open.keys().filter(|_| level == Level::All) {
-        crate::service::former_replicas::check_handed_over(&layout, *part, |former| node.is_up(former))?;
+        check_handed_over(&layout, *part, |former| node.is_up(former))?;
     }
     let asked = quorums.reachable(|replica| node.is_up(replica))?;
     let freeze = |to| {
@@ -163,6 +164,14 @@ async fn begin(
         .entry(id)
         .or_insert((node.now(), Arc::new(Cut { id, nodes, readers, at_ms, outcomes: Mutex::default() })));
     Ok(SnapshotReply::Begun { layout: Arc::clone(&layout), directories })
+}
+
+/// Refuses a snapshot at `all` of a part that a former replica has yet to hand over. That replica may hold the only
+/// copy of a write at `one`.
+fn check_handed_over(layout: &Layout, part: StoredPart, is_up: impl Fn(NodeId) -> bool) -> Result<(), Failure> {
+    let Some(placed) = layout.of_part(part) else { return Ok(()) };
+    let Some(&former) = placed.leaving.iter().find(|former| !layout.is_given_up(**former)) else { return Ok(()) };
+    Err(former_missing(placed, former, if is_up(former) { ReplicaStatus::Waiting } else { ReplicaStatus::Down }))
 }
 
 /// Counts the frozen replicas of each part.
