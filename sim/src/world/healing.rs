@@ -23,8 +23,9 @@ const HEAL_AFTER_MICROS: u64 = 5_000_000;
 /// A fault of this length outlasts the failure detector and `heal_after`.
 const LONG_MICROS: u64 = HEAL_AFTER_MICROS + 4_000_000;
 
-/// The time within which the cluster must have healed.
-const WITHIN_MICROS: u64 = 240_000_000;
+/// The time within which the cluster must have healed. A simulated link never resends, so with a tenth of all messages
+/// lost a hand-over may take dozens of attempts.
+const WITHIN_MICROS: u64 = 900_000_000;
 
 /// The time within which a step of healing that is under way takes effect.
 const STEP_MICROS: u64 = 2_000_000;
