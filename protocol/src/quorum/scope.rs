@@ -103,7 +103,7 @@ impl ScopedLevel {
     }
 
     /// Whether the level also needs the nodes from which a key has just moved, until they have handed the key over.
-    /// That holds for the partner of a level that takes less than a majority. Of two replicas, `quorum` takes all.
+    /// A level needs them if its partner level takes less than a majority. Of two replicas, `quorum` takes all.
     #[inline]
     #[must_use]
     pub fn needs_former_replicas(self, access: Access, replicas: u8) -> bool {
