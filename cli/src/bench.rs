@@ -228,8 +228,7 @@ impl Setup {
     async fn connect(seeds: &str, workers: u16, command: &Bench, globals: &Globals) -> Result<Self, CliError> {
         let mut clients = Vec::new();
         for _ in 0..command.connections.min(workers) {
-            let builder = crate::args::globals::logged_in(globals)?.seeds(seeds);
-            let builder = globals.region().into_iter().fold(builder, ClientBuilder::region);
+            let builder = globals.placed(crate::args::globals::logged_in(globals)?.seeds(seeds))?;
             clients.push(globals.timeout.into_iter().fold(builder, ClientBuilder::deadline).connect().await?);
         }
         command.check_regions(&clients[0])?;

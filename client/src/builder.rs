@@ -10,7 +10,7 @@ use quorate_protocol::admission::users::UserName;
 use quorate_protocol::client::retry::AttemptOptions;
 use quorate_protocol::membership::layout::Regions;
 use quorate_protocol::{Level, ScopedLevel};
-use quorate_ring::Region;
+use quorate_ring::{Region, Zone};
 use quorate_rpc::hello::{Class, Welcome};
 use quorate_rpc::kv::{Local, Topology};
 use quorate_rpc::login::Login;
@@ -58,6 +58,7 @@ pub struct ClientBuilder {
     level: Option<ScopedLevel>,
     resolver: Option<Resolver>,
     region: Option<Region>,
+    zone: Option<Zone>,
     deadline: Limit,
     connect_timeout: Limit,
     attempts: AttemptOptions,
@@ -80,6 +81,7 @@ impl Default for ClientBuilder {
             level: None,
             resolver: None,
             region: None,
+            zone: None,
             deadline: Limit::DEADLINE,
             connect_timeout: Limit::Default(Duration::from_millis(500)),
             attempts: AttemptOptions::default(),
@@ -138,6 +140,14 @@ impl ClientBuilder {
     #[must_use]
     pub fn region(mut self, region: Region) -> Self {
         self.region = Some(region);
+        self
+    }
+
+    /// Sets the zone in which the client runs. The client asks a replica in that zone first, except at `linearizable`.
+    /// So reads at `one` and `within:T` stay in the zone.
+    #[must_use]
+    pub fn zone(mut self, zone: Zone) -> Self {
+        self.zone = Some(zone);
         self
     }
 
@@ -315,6 +325,7 @@ impl ClientBuilder {
             time: Arc::new(ClusterTime::new(clock)),
             local,
             region: self.region,
+            zone: self.zone.clone(),
         }
     }
 

@@ -628,11 +628,24 @@ impl Inner {
 
     /// Fetches the topology from the first node that answers. Nodes that failed lately are asked last.
     pub(crate) fn refresh(&self) -> BoxFuture<'_, bool> {
-        Box::pin(self.learn_topology())
+        Box::pin(async {
+            let _turn = self.refreshing.lock().await;
+            self.learn_topology().await
+        })
+    }
+
+    /// Refreshes the topology if it lacks a node. Many watches learn of a new replica at once, and need one refresh.
+    pub(crate) async fn learn_of(&self, node: NodeId) {
+        let is_unknown = || !self.snapshot.load().links.contains_key(&node);
+        if is_unknown() {
+            let _turn = self.refreshing.lock().await;
+            if is_unknown() {
+                Box::pin(self.learn_topology()).await;
+            }
+        }
     }
 
     async fn learn_topology(&self) -> bool {
-        let _turn = self.refreshing.lock().await;
         let before = self.snapshot.load_full();
         if let Some(node) = &self.link_settings.local {
             return self.install((node.topology(), node.regions()), &before);

@@ -157,7 +157,7 @@ pub use quorate_protocol::transaction::log::Unreadable;
 pub use quorate_protocol::{
     Body, BucketProperties, ClientId, Dot, Level, MediaType, OpId, OpIdTextError, Scope, ScopedLevel,
 };
-pub use quorate_ring::{NodeId, PartitionId, Region};
+pub use quorate_ring::{NodeId, PartitionId, Region, Zone};
 pub use quorate_rpc::kv::{Doors, Expiry, NotAppliedWhy, PartitionStatus, Sibling, Status, Topology, UnknownWhy};
 pub use quorate_rpc::trace::{InvalidTraceParent, TraceParent};
 pub use session::barrier::{Barrier, InvalidBarrier};

@@ -417,7 +417,12 @@ impl Inner {
                 let seed = self.link_settings.affinity.filter(|_| request.nature() == Nature::Read);
                 let nodes = replicas.iter().map(|link| link.node);
                 let draw = seed.map_or(draw, |seed| routing::with_affinity(draw, nodes, seed, now.0));
-                routing::order(&replicas, others, |link| link.health.standing(now), draw)
+                let mut candidates = routing::order(&replicas, others, |link| link.health.standing(now), draw);
+                if !snapshot.in_zone.is_empty() {
+                    let is_near = |node| snapshot.in_zone.contains(&node) && replicas.iter().any(|it| it.node == node);
+                    candidates.sort_by_key(|link| !(is_near(link.node) && link.health.standing(now).answers()));
+                }
+                candidates
             }
         });
         if let Some(region) = level.scope().region() {

@@ -36,7 +36,7 @@ use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
 use crate::replica::metadata::NodeRecord;
 use crate::replica::write_queue::WriteSeq;
 use crate::replica::{Terms, traces};
-use crate::service::scan::page::HeldPage;
+use crate::service::scan::held::HeldPage;
 use crate::snapshot::message::{DiskAnswer, DiskCall};
 
 /// Everything that a node needs from the process that runs it: a clock, a network, a disk and an observer.
@@ -391,6 +391,8 @@ pub enum Event<'a, T> {
     Serving(&'a StorageKey, &'a ReplicaRequest),
     /// The replica has served a request. The reply may still wait for the disk.
     Served(&'a StorageKey, &'a ReplicaRequest, &'a Terms, &'a ReplicaReply),
+    /// The replica has read this many records for a scan.
+    RangeRead(usize),
     /// The replica is about to give a write its dot.
     Minting(&'a StorageKey, Role),
     /// The replica has given the write its dot.

@@ -11,6 +11,7 @@ use quorate_protocol::admission::quota::Usage;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::api::range::{Range, RangeEnd};
 use quorate_protocol::api::snapshot::SnapshotId;
+use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::bounded::at_most;
 use quorate_protocol::membership::incarnation::{IncarnationId, Sighting};
 use quorate_protocol::membership::layout::{BUCKETS_MAX, Group, Layout, View};
@@ -26,8 +27,9 @@ use serde::{Deserialize, Serialize};
 use crate::admission::quota::Held;
 use crate::env::Page;
 use crate::repair::sync::poll::{PollRequest, Polled};
+use crate::service::bounded::BoundedRead;
 use crate::service::feed::replica::{ChangedKeys, ChangesRequest};
-use crate::service::scan::page::{HeldKey, HeldPage};
+use crate::service::scan::held::{HeldKey, HeldPage, Limit, PAGE_BYTES};
 use crate::snapshot;
 use crate::transaction::commit::KeyResponse;
 
@@ -120,6 +122,12 @@ pub enum TaskRequest {
     /// Asks which of these peers, which the sender misses, the receiver reaches well; the response is `Reached`. The
     /// number says how many live peers the sender misses.
     Misses(#[serde(deserialize_with = "at_most::<_, _, NODES_MAX>")] Vec<NodeId>, u8),
+    /// Like `RangeTo`, but the response ends at this many bytes.
+    RangeShare(u32, RangeEnd, Box<RangeRequest>),
+    /// Asks a replica to answer a read at `within:T` alone.
+    ReadWithin(Box<BoundedRead>),
+    /// Asks in which of these partitions the peer has nothing for a consumer of a feed.
+    Quiet(Box<ChangesRequest>),
 }
 
 /// A request about the pages of one key.
@@ -171,6 +179,7 @@ impl TaskRequest {
             }
             Self::Resolve(..) | Self::Poll(_) | Self::Changes(_) | Self::RangeTo(..) => ProtocolVersion::V20,
             Self::Witness(_) | Self::Holds(_) | Self::View | Self::Misses(..) => ProtocolVersion::V21,
+            Self::RangeShare(..) | Self::ReadWithin(_) | Self::Quiet(_) => ProtocolVersion::V21,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19
@@ -246,6 +255,10 @@ pub enum TaskResponse {
     Holds(bool),
     /// The peer's report on its own peers and its disk.
     View(Box<View>),
+    /// How stale the replica may be, and its versions if that is within the bound.
+    ReadWithin(Staleness, Option<Siblings>),
+    /// The partitions in which the peer has nothing for the consumer.
+    Quiet(#[serde(deserialize_with = "at_most::<_, _, { SLOTS as usize }>")] Vec<PartitionId>),
 }
 
 impl TaskResponse {
@@ -289,7 +302,8 @@ impl TaskResponse {
             Self::Proposed(response) => response.iter().map(KeyResponse::bytes).sum(),
             Self::Done | Self::Refused(_) | Self::Retire(_) | Self::Reached(_) | Self::Backlog(_) => 0,
             Self::View(view) => view.held.len() * size_of::<(Group, u64)>(),
-            Self::Runs(_) | Self::Holds(_) => 0,
+            Self::ReadWithin(_, siblings) => siblings.as_ref().map_or(0, Siblings::bytes),
+            Self::Runs(_) | Self::Holds(_) | Self::Quiet(_) => 0,
         }
     }
 }
@@ -373,6 +387,23 @@ pub struct RangeRequest {
     pub with_values: bool,
     /// Most keys to return.
     pub keys_max: u32,
+    /// The bytes at which the response ends, if they are fewer than a page has. Only [`TaskRequest::RangeShare`]
+    /// carries them, beside the request.
+    #[serde(skip)]
+    pub bytes_max: Option<u32>,
+}
+
+impl RangeRequest {
+    /// Adds what travels beside the request.
+    pub(crate) fn with(self, end: RangeEnd, bytes_max: Option<u32>) -> Self {
+        Self { range: Range { end, ..self.range }, bytes_max, ..self }
+    }
+
+    /// The size at which the response ends.
+    #[must_use]
+    pub fn limit(&self) -> Limit {
+        Limit { keys: self.keys_max, bytes: self.bytes_max.map_or(PAGE_BYTES, |bytes| PAGE_BYTES.min(bytes as usize)) }
+    }
 }
 
 /// A page of the keys in some leaves of a Merkle tree.

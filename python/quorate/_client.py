@@ -25,6 +25,7 @@ class _Client(Values[Mode, Value, bytes]):
         timeout: Time | None = None,
         resolve: Resolver[bytes, Value] | None = None,
         region: str | None = None,
+        zone: str | None = None,
         authority: str | os.PathLike[str] | None = None,
         certificate: str | os.PathLike[str] | None = None,
         user: str | None = None,
@@ -38,8 +39,7 @@ class _Client(Values[Mode, Value, bytes]):
         `seeds` are addresses of nodes, `host:port`; one that answers is enough. The default is QUORATE_CLUSTER, or
         else the addresses of `quorate demo`. `level` replaces each bucket's default level. `timeout` is the time for
         one operation with all its retries: by default 2 s, and 15 s for `create_bucket` and `enable_feed`; both
-        defaults grow if the nodes are far apart. `region` is
-        where this program runs.
+        defaults grow if the nodes are far apart. `region` and `zone` are where this program runs.
 
         `resolve` makes one value of siblings in every read: `"newest"`, or a function that merges a list of values.
 
@@ -56,6 +56,7 @@ class _Client(Values[Mode, Value, bytes]):
         settings = {
             "seeds": seeds,
             "region": region,
+            "zone": zone,
             "authority": authority,
             "certificate": certificate,
             "login": None if user is None else (user, password),

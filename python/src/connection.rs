@@ -6,7 +6,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
-use quorate_client::{Client, ClientBuilder, Region};
+use quorate_client::{Client, ClientBuilder, Region, Zone};
 
 use crate::arguments::{Parsed, Time, With};
 use crate::error::Failure;
@@ -30,6 +30,7 @@ impl Connection {
             .affinity(true)
             .hedging(item("hedging")?.extract()?)
             .with(item("region")?.extract()?, |it, region: Parsed<Region>| it.region(region.0))
+            .with(item("zone")?.extract()?, |it, zone: Parsed<Zone>| it.zone(zone.0))
             .with(item("connect_timeout")?.extract()?, |it, time: Time| it.connect_timeout(time.0))
             .with::<PathBuf>(item("authority")?.extract()?, ClientBuilder::authority)
             .with::<PathBuf>(item("certificate")?.extract()?, ClientBuilder::certificate)

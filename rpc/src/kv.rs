@@ -14,6 +14,7 @@ use quorate_protocol::api::range::RangeEnd;
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::client::watch::News;
+use quorate_protocol::client::watch::polls::Replicas;
 use quorate_protocol::membership::layout::{Group, Layout, LayoutChange, Regions, View};
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::replica::Refusal;
@@ -435,6 +436,9 @@ pub trait KeyValue {
 
     /// Returns the node's settings and recent log lines. Only administrators may ask. Since version 21.
     async fn diagnostics() -> Result<Diagnostics, Failure>;
+
+    /// Says which keys have changed like `news`, and also where they live. Since version 21.
+    async fn follow(request: FollowRequest) -> Result<(News<Bytes>, Replicas), Failure>;
 }
 
 impl KeyValueRequest {

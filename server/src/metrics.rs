@@ -103,6 +103,7 @@ pub(crate) struct Metrics {
     /// Hints delivered from here.
     pub(crate) hints_replayed: Counter,
     pub(crate) keys_pulled: Counter,
+    pub(crate) records_scanned: Counter,
     pub(crate) keys_purged: Counter,
     pub(crate) keys_deleted: Gauge,
     pub(crate) watches: Gauge,
@@ -176,6 +177,7 @@ impl Metrics {
             ballots_used_twice: Counter::default(),
             hints_replayed: Counter::default(),
             keys_pulled: Counter::default(),
+            records_scanned: Counter::default(),
             keys_purged: Counter::default(),
             keys_deleted: Gauge::default(),
             watches: Gauge::default(),
@@ -229,6 +231,7 @@ impl Metrics {
         r.register("large_collections", "Changes that left a collection of 64 KiB", self.large_collections.clone());
         r.register("bounded_reads", "Reads at within:T: local, or why not", self.bounded_reads.clone());
         r.register("keys_scanned", "Keys that scans have found", self.scanned.clone());
+        r.register("records_scanned", "Records that this replica has read for scans", self.records_scanned.clone());
         r.register(
             "hints_stored",
             "Hints kept here for other nodes, by the level of their write",

@@ -612,8 +612,8 @@ impl Node {
                     let _ = self.process.asked.remove(at).answer.send(Ok(answer));
                 }
             }
-            Payload::Watching(Watching::Ask(number, since)) => {
-                self.asked_for_news(message.from, number, since);
+            Payload::Watching(Watching::Ask(number, ask, key)) => {
+                self.asked_for_news(message.from, number, ask, key);
             }
             Payload::Broken | Payload::Heartbeat { .. } | Payload::Vouch | Payload::Watching(Watching::News(..)) => {}
         }

@@ -342,9 +342,10 @@ impl fmt::Display for Payload {
             Self::Heartbeat { hears_you, .. } => write!(f, "beat{}", if *hears_you { "" } else { ", not hearing you" }),
             Self::Question(_, question) => f.write_str(&show_question(question)),
             Self::Response(_, answer) => f.write_str(&show_answer(answer)),
-            Self::Watching(Watching::Ask(question, since)) => write!(f, "news? {question} since {since:?}"),
-            Self::Watching(Watching::News(question, news)) => {
+            Self::Watching(Watching::Ask(question, ask, _)) => write!(f, "news? {question} since {:?}", ask.since),
+            Self::Watching(Watching::News(question, news, replicas)) => {
                 write!(f, "news {question}")?;
+                replicas.iter().try_for_each(|it| write!(f, " by {}", it.epoch))?;
                 news.keys.iter().try_for_each(|key| write!(f, " {}", Key::named(key)))?;
                 if news.is_all { Ok(()) } else { f.write_str(" and perhaps others") }
             }
@@ -378,10 +379,14 @@ fn show_question(question: &TaskRequest) -> String {
         }
         TaskRequest::Gateway(_) => "gateway?".to_owned(),
         TaskRequest::Witness(request) => format!("as a witness, changes after {:?}?", request.partitions),
+        TaskRequest::Quiet(request) => format!("nothing after {:?}?", request.partitions),
         TaskRequest::Holds(seen) => format!("do you hold {seen:?}?"),
         TaskRequest::Runs(_) => "do you run the transaction?".to_owned(),
         TaskRequest::Poll(poll) => format!("polls from {:?}", poll.from),
-        TaskRequest::RangeTo(end, it) => format!("keys of {:?} after {:?}, {end:?}?", it.partitions, it.range.after),
+        TaskRequest::ReadWithin(read) => format!("{} within {} us?", Key::named(&read.key), read.bound.micros()),
+        TaskRequest::RangeTo(end, it) | TaskRequest::RangeShare(_, end, it) => {
+            format!("keys of {:?} after {:?}, {end:?}?", it.partitions, it.range.after)
+        }
         TaskRequest::Changes(it) => format!("changes after {:?}?", it.partitions),
         TaskRequest::Backlog => "backlog?".to_owned(),
         TaskRequest::Sums(_) => "compares".to_owned(),
@@ -437,6 +442,8 @@ fn show_answer(answer: &TaskResponse) -> String {
             list(all, |it| format!("{}: {}", it.replica, list(&it.replies, ToString::to_string)))
         }
         TaskResponse::Gateway(_) => "gateway".to_owned(),
+        TaskResponse::ReadWithin(staleness, _) => staleness.to_string(),
+        TaskResponse::Quiet(partitions) => format!("nothing in {partitions:?}"),
         TaskResponse::Holds(holds) => format!("holds it: {holds}"),
         TaskResponse::Runs(runs) => format!("runs it: {runs}"),
         TaskResponse::Poll(polled) => format!("polled {polled:?}"),

@@ -115,6 +115,8 @@ enum Event {
     },
     /// The client that follows keys reads a key again.
     ReadFollowed,
+    /// The client that follows keys begins to list them.
+    ListFollowed,
     /// The clients of a run with a change feed take a step.
     Feed,
     /// A transaction client's wait has timed out, if the client is still in that wait.
@@ -315,6 +317,7 @@ impl World {
             Event::Scan { scanner, asked } => self.scan_on(scanner, asked),
             Event::Follow { node, question } => self.ask_for_news_again(node, question),
             Event::ReadFollowed => self.read_followed(),
+            Event::ListFollowed => self.list_followed(),
             Event::Feed => self.step_feed(),
             Event::Teller(call) => self.tell(call, None),
         }
@@ -684,6 +687,7 @@ impl World {
             | Event::CheckRegions
             | Event::Feed
             | Event::Teller(_)
+            | Event::ListFollowed
             | Event::ReadFollowed => false,
         };
         let is_busy = |node: &Node| node.state == State::Running && node.is_busy();

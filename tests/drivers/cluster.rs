@@ -1,4 +1,4 @@
-//! Three nodes and a test, each on a host of its own in one simulated network.
+//! Some nodes, usually three, and a test, each on a host of its own in one simulated network.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Once};
 use std::time::{Duration, UNIX_EPOCH};
 
-use quorate_client::{Client, Level, NodeId, Status};
+use quorate_client::{Client, ClientBuilder, Level, NodeId, Status};
 use quorate_config::{Config, SourceFile, Sources};
 use quorate_gateway::{Harness, Listeners};
 use quorate_rpc::hello::{Class, Hello, introduce};
@@ -43,6 +43,22 @@ address = "0.0.0.0:6379"
 level = "linearizable"
 redeliver = ["jobs"]
 "#;
+
+/// The cluster of a simulation.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shape {
+    pub(crate) nodes: u64,
+    pub(crate) partitions: u16,
+    /// Node 1 is in zone `z1`, and so on in turn. With 0 the nodes have no zones.
+    pub(crate) zones: u64,
+    /// Further tables of the configuration.
+    pub(crate) settings: &'static str,
+    pub(crate) step: Duration,
+}
+
+impl Shape {
+    const THREE: Self = Self { nodes: 3, partitions: 256, zones: 0, settings: "", step: Duration::from_millis(1) };
+}
 
 /// What the network does of itself.
 #[derive(Clone, Copy, Debug)]
@@ -95,7 +111,7 @@ impl Sometimes {
 #[derive(Clone)]
 pub(crate) struct Cluster {
     orders: Rc<RefCell<Vec<Order>>>,
-    disks: [MemoryDisk; 3],
+    disks: Rc<[MemoryDisk]>,
 }
 
 /// What only who runs the simulation can do.
@@ -116,7 +132,7 @@ thread_local! {
 /// # Panics
 /// If the test or any task of a node does, or the test does not end.
 pub(crate) fn simulate<F: Future<Output = ()> + 'static>(weather: Weather, test: impl FnOnce(Cluster) -> F + 'static) {
-    run(weather, None, async |cluster| test(cluster).await);
+    run(weather, Shape::THREE, None, async |cluster| test(cluster).await);
 }
 
 /// Like `simulate`, with Redis gateways, and with wall clocks in virtual time.
@@ -125,24 +141,34 @@ pub(crate) fn simulate_with_gateways(
     harness: Rc<dyn Fn() -> Harness>,
     test: impl AsyncFnOnce(Cluster) + 'static,
 ) {
-    run(weather, Some(harness), test);
+    let shape = Shape { partitions: 16, settings: GATEWAY_CONFIG, step: GATEWAY_STEP, ..Shape::THREE };
+    run(weather, shape, Some(harness), test);
 }
 
-fn run(weather: Weather, harness: Option<Rc<dyn Fn() -> Harness>>, test: impl AsyncFnOnce(Cluster) + 'static) {
+/// Like `simulate`, for any cluster. With a harness it is like `simulate_with_gateways`.
+pub(crate) fn run(
+    weather: Weather,
+    shape: Shape,
+    harness: Option<Rc<dyn Fn() -> Harness>>,
+    test: impl AsyncFnOnce(Cluster) + 'static,
+) {
     println!("{weather:?}");
     count_panics();
     let mut builder = turmoil::Builder::new();
     let (least, most) = weather.latency_ms;
     builder.rng_seed(weather.seed).simulation_duration(DURATION_MAX).fail_rate(weather.fail_rate).repair_rate(0.2);
     builder.min_message_latency(Duration::from_millis(least)).max_message_latency(Duration::from_millis(most));
+    builder.tick_duration(shape.step);
     if harness.is_some() {
-        builder.tick_duration(GATEWAY_STEP).tcp_capacity(4_096);
+        builder.tcp_capacity(4_096);
     }
     let (mut sim, begun) = (builder.build(), UNIX_EPOCH.elapsed().expect("it is after 1970"));
-    let cluster = Cluster { orders: Rc::default(), disks: Default::default() };
-    for node in NODES {
+    let cluster = Cluster { orders: Rc::default(), disks: (0..shape.nodes).map(|_| MemoryDisk::new()).collect() };
+    for node in cluster.nodes() {
         let (disk, harness) = (cluster.disk(node).clone(), harness.clone());
-        sim.host(node.to_string(), move || serve(node, disk.clone(), harness.as_ref().map(|it| it()), begun));
+        sim.host(node.to_string(), move || {
+            serve(config(node, shape), disk.clone(), harness.as_ref().map(|it| it()), begun)
+        });
     }
     let orders = Rc::clone(&cluster.orders);
     sim.client(HERE, async move {
@@ -166,8 +192,7 @@ fn run(weather: Weather, harness: Option<Rc<dyn Fn() -> Harness>>, test: impl As
     }
 }
 
-async fn serve(node: NodeId, disk: MemoryDisk, harness: Option<Harness>, begun: Duration) -> turmoil::Result {
-    let config = config(node, harness.is_some());
+async fn serve(config: Config, disk: MemoryDisk, harness: Option<Harness>, begun: Duration) -> turmoil::Result {
     let since_epoch = harness.as_ref().and(turmoil::sim_elapsed()).map(|elapsed| begun + elapsed);
     let surroundings = Surroundings { network: Arc::new(Simulated), disk: Some(disk), since_epoch };
     let listeners = Listeners::bind(&config, &Simulated).await?;
@@ -188,14 +213,14 @@ fn count_panics() {
     PANICS.set(0);
 }
 
-fn config(node: NodeId, has_gateway: bool) -> Config {
-    let mut text = "[cluster]\nid = \"test\"\nreplicas = 3\n".to_owned();
-    text.extend(has_gateway.then_some("partitions = 16\n"));
-    for member in NODES {
+fn config(node: NodeId, shape: Shape) -> Config {
+    let mut text = format!("[cluster]\nid = \"test\"\nreplicas = 3\npartitions = {}\n", shape.partitions);
+    for member in (1..=shape.nodes).map(NodeId) {
         text += &format!("[[cluster.node]]\nid = \"{member}\"\naddress = \"{}\"\n", address(member));
+        text.extend((member.0 - 1).checked_rem(shape.zones).map(|zone| format!("zone = \"z{}\"\n", zone + 1)));
     }
     text += &format!("[node]\nid = \"{node}\"\nlisten = \"0.0.0.0:7400\"\ndata_dir = \"none\"\n");
-    text.extend(has_gateway.then_some(GATEWAY_CONFIG));
+    text += shape.settings;
     let file = SourceFile { path: PathBuf::from("test.toml"), text };
     let sources = Sources { file: Some(file), env: Vec::new(), set: Vec::new() };
     Config::from_sources(sources).unwrap_or_else(|errors| panic!("{errors}"))
@@ -206,12 +231,22 @@ fn address(node: NodeId) -> String {
 }
 
 impl Cluster {
+    /// The nodes that the cluster was founded with.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
+        (1..=self.disks.len() as u64).map(NodeId)
+    }
+
     /// A client that knows all nodes. Waits until one of them answers.
     pub(crate) async fn client(&self) -> Client {
+        self.client_of(Client::builder()).await
+    }
+
+    /// Like [`Cluster::client`], with the settings of a builder.
+    pub(crate) async fn client_of(&self, builder: ClientBuilder) -> Client {
         let until = Instant::now() + PATIENCE;
         let seeds = NODES.map(address).join(",");
         loop {
-            match Client::builder().seeds(&seeds).network(Arc::new(Simulated)).connect().await {
+            match builder.clone().seeds(&seeds).network(Arc::new(Simulated)).connect().await {
                 Ok(client) => return client,
                 Err(error) => assert!(Instant::now() < until, "{error}"),
             }
@@ -243,7 +278,7 @@ impl Cluster {
         let client = self.client().await;
         let is_settled =
             |status: &Status| status.refusal.is_none() && status.peers.iter().all(|peer| peer.up && peer.hints == 0);
-        for node in NODES {
+        for node in self.nodes() {
             self.until(&format!("{node} is settled"), async || {
                 client.status_of(node).await.is_ok_and(|status| is_settled(&status))
             })
@@ -262,7 +297,7 @@ impl Cluster {
     }
 
     fn others(&self, node: NodeId) -> impl Iterator<Item = String> {
-        NODES.into_iter().filter(move |other| *other != node).map(|other| other.to_string()).chain([HERE.to_owned()])
+        self.nodes().filter(move |other| *other != node).map(|other| other.to_string()).chain([HERE.to_owned()])
     }
 
     /// Keeps back every message between two nodes, until they are released.

@@ -1,7 +1,9 @@
 //! turmoil's network as nodes and clients use one.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -12,6 +14,14 @@ use turmoil::net::{TcpListener, TcpStream};
 
 /// Longest segment, in bytes. turmoil bounds the segments under way on a connection, not their bytes.
 const SEGMENT_BYTES_MAX: usize = 64 << 10;
+
+/// The segments and the bytes that each host has sent to each other one.
+pub(crate) type Sent = BTreeMap<(IpAddr, IpAddr), (u64, u64)>;
+
+thread_local! {
+    /// What was sent in the simulation of this thread. Messages that are ready together share a segment.
+    pub(crate) static SENT: RefCell<Sent> = const { RefCell::new(Sent::new()) };
+}
 
 /// The network of the simulation that the calling task belongs to.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +63,15 @@ impl AsyncRead for Segmented {
 
 impl AsyncWrite for Segmented {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, &bytes[..bytes.len().min(SEGMENT_BYTES_MAX)])
+        let written = Pin::new(&mut self.0).poll_write(cx, &bytes[..bytes.len().min(SEGMENT_BYTES_MAX)]);
+        if let Poll::Ready(Ok(bytes)) = written {
+            let way = (self.0.local_addr()?.ip(), self.0.peer_addr()?.ip());
+            SENT.with_borrow_mut(|sent| {
+                let sum = sent.entry(way).or_default();
+                *sum = (sum.0 + 1, sum.1 + bytes as u64);
+            });
+        }
+        written
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

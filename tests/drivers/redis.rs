@@ -8,7 +8,7 @@
 //! `REDIS_SEEDS=1000..3000` runs other seeds.
 
 mod commands;
-mod connection;
+pub(crate) mod connection;
 mod faults;
 mod full_disks;
 mod model;

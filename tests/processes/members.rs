@@ -206,6 +206,8 @@ async fn a_change_is_aborted_half_way() {
     assert!(bucket.write_many((0..200).map(|key| (key.to_string(), "v"))).await.iter().all(Result::is_ok));
     let list = ["node", "list", "--output", "json"];
     let before = cluster.cli(&list).await.exits(0).json();
+    // So few keys would move in one step otherwise.
+    cluster.cli(&["node", "rate", "16KiB"]).await.exits(0);
     cluster.join(NodeId(4)).await.unwrap_or_else(|error| panic!("{error}"));
     eventually("some partitions have moved", async || {
         let said = cluster.cli(&["status"]).await.exits(0).stderr;
@@ -213,6 +215,7 @@ async fn a_change_is_aborted_half_way() {
     })
     .await;
     cluster.cli(&["node", "pause"]).await.exits(0);
+    cluster.cli(&["node", "rate", "32MiB"]).await.exits(0);
     cluster.cli(&["node", "move-zone", "n1", "b", "--yes", "--no-wait"]).await.exits(0).says("every level stays");
     assert_eq!(cluster.cli(&list).await.exits(0).json()["nodes"][0]["zone"], "b");
     cluster.cli(&["node", "abort", "--yes"]).await.exits(0).says("n4 leaves").says("all keys have moved");

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{Args, ColorChoice, ValueEnum};
 use quorate_client::{Client, ClientBuilder, ConnectError};
 use quorate_protocol::Outcome;
-use quorate_ring::{InvalidRegion, Region};
+use quorate_ring::{InvalidRegion, Region, Zone};
 
 use crate::error::CliError;
 
@@ -54,6 +54,10 @@ pub(crate) struct Globals {
     #[arg(long, global = true, value_name = "REGION", env = "QUORATE_REGION", value_parser = region)]
     region: Option<RegionOrEmpty>,
 
+    /// The zone in which this command runs. It asks the replicas there first.
+    #[arg(long, global = true, value_name = "ZONE", env = "QUORATE_CLIENT_ZONE")]
+    client_zone: Option<String>,
+
     /// The cluster's authority.pem, if it has TLS [default: the one beside --certificate].
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_AUTHORITY")]
     authority: Option<PathBuf>,
@@ -87,6 +91,16 @@ impl Globals {
         self.region.flatten()
     }
 
+    /// Tells a client where it runs.
+    pub(crate) fn placed(&self, builder: ClientBuilder) -> Result<ClientBuilder, CliError> {
+        let builder = self.zone()?.into_iter().fold(builder, ClientBuilder::zone);
+        Ok(self.region().into_iter().fold(builder, ClientBuilder::region))
+    }
+
+    fn zone(&self) -> Result<Option<Zone>, CliError> {
+        self.client_zone.as_deref().filter(|it| !it.is_empty()).map(Zone::new).transpose().map_err(CliError::usage)
+    }
+
     /// Whether connections are encrypted.
     pub(crate) fn has_tls(&self) -> bool {
         self.authority.is_some() || self.certificate.is_some()
@@ -108,6 +122,11 @@ pub(crate) async fn connect(globals: &Globals, outcome: Option<Outcome>) -> Resu
         .await
         .map_err(|source| CliError::Connect { source, outcome })?;
     note_empty_region(&client, globals.region());
+    if let Some(zone) = globals.zone()?
+        && client.ring().members().iter().all(|member| member.zone.as_ref() != Some(&zone))
+    {
+        crate::output::note(format_args!("no node is in zone {zone}, so any replica is asked"));
+    }
     Ok(client)
 }
 
@@ -150,7 +169,7 @@ fn seedless(globals: &Globals) -> Result<ClientBuilder, CliError> {
         let connect_timeout = (timeout / 10).clamp(CONNECT_TIMEOUT_MIN, CONNECT_TIMEOUT_MAX).min(timeout);
         builder = builder.deadline(timeout).connect_timeout(connect_timeout);
     }
-    Ok(globals.region().into_iter().fold(builder, ClientBuilder::region))
+    globals.placed(builder)
 }
 
 /// Connects as an operator.

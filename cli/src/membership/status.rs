@@ -8,6 +8,7 @@
 pub(super) mod healing;
 pub(crate) mod links;
 mod moves;
+mod outgrown;
 mod partitions;
 mod safety;
 mod warnings;
@@ -224,16 +225,19 @@ async fn health(
         Err(_) => Default::default(),
     };
     let answering = asked.into_iter().filter(|node| !silent.contains(node));
-    let warnings =
+    let mut warnings =
         <[_; 2]>::from(join(warnings::ask(client, answering.clone()), links::warnings(client, answering)).await)
             .concat();
+    let (ring, regions, topology) = (client.ring(), client.regions(), client.topology());
+    let table = topology.buckets.iter().max_by_key(|it| it.replicas).and_then(|bucket| regions.table(&ring, bucket));
+    warnings.extend(table.and_then(|table| outgrown::warning(&ring, &regions, table)));
     for NodeAnswer { node, answer, .. } in &mut nodes {
         let is_provisional = warnings.contains(&format!("{node} {}", warnings::PROVISIONAL));
         answer.iter_mut().for_each(|answer| answer.provisional = is_provisional);
     }
     let fails = command.fail_on.is_some_and(|fail_on| fail_on.is_met(safety));
     let (outcome, exit) = if fails { ("failed", Exit::Unavailable) } else { ("ok", Exit::Ok) };
-    let (cluster, epoch) = (client.topology().cluster.clone(), client.topology().ring.epoch.0);
+    let (cluster, epoch) = (topology.cluster.clone(), topology.ring.epoch.0);
     let fields = StatusFields {
         outcome,
         cluster,

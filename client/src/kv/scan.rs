@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::stream::{self, BoxStream, Stream, StreamExt};
+use futures::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use quorate_protocol::api::failure::{Outcome, Reason, Receipt};
 use quorate_protocol::api::range::{Order, Range};
 use quorate_protocol::api::since::TOO_OLD;
@@ -41,6 +41,12 @@ use crate::session::{Session, detached};
 
 /// Default number of keys in a page.
 const PAGE_KEYS: u32 = 1_000;
+
+/// A page of one partition asks about this many replicas.
+const REPLICAS_ASKED: u64 = 2;
+
+/// The partitions that are counted at a time.
+const COUNTED_AT_ONCE: usize = 8;
 
 /// A scan builder. The scan returns keys with their values ([`Read`]), or keys alone ([`Bytes`]).
 ///
@@ -108,12 +114,31 @@ impl Scan<Bytes> {
     /// # Errors
     /// Some keys could not be read, so the count is unknown.
     pub async fn count(self) -> Result<u64, Error> {
-        let (mut keys, mut count) = (self.stream(), 0);
-        while let Some(key) = keys.next().await {
-            key?;
-            count += 1;
+        let (partitions, nodes) = {
+            let ring = &self.bucket.inner.snapshot.load().ring;
+            (self.range.partitions(ring.partitions()), ring.members().len() as u64)
+        };
+        let is_divisible = self.limit.is_none() && self.partition.is_none() && partitions.len() > 1;
+        // An ordered page asks every node, but a count needs no order. So the count goes on partition by partition,
+        // once its pages have asked as many nodes as one page of each partition will.
+        let pages = (REPLICAS_ASKED * partitions.len() as u64).div_ceil(nodes.max(1));
+        let (count, rest) = self.count_pages(if is_divisible { pages } else { u64::MAX }).await?;
+        let Some(rest) = rest else { return Ok(count) };
+        let counts =
+            stream::iter(partitions).map(move |partition| rest.clone().partition(partition).count_pages(u64::MAX));
+        counts.buffer_unordered(COUNTED_AT_ONCE).try_fold(count, async |sum, (more, _)| Ok(sum + more)).await
+    }
+
+    /// Counts the keys of at most `pages` pages. Returns the rest of the scan too.
+    async fn count_pages(self, pages: u64) -> Result<(u64, Option<Self>), Error> {
+        let (mut count, mut rest) = (0, Some(self));
+        for _ in 0..pages {
+            let Some(scan) = rest else { break };
+            let page;
+            (page, rest) = scan.next().await;
+            count += page.into_iter().try_fold(0, |count, key| key.map(|_| count + 1))?;
         }
-        Ok(count)
+        Ok((count, rest))
     }
 }
 
@@ -196,14 +221,14 @@ impl<T: Send + 'static> Scan<T> {
     }
 
     pub(crate) fn pages(self) -> impl Stream<Item = Vec<Result<T, Error>>> {
-        stream::unfold(Some(self), |scan| async { scan?.next().await })
+        stream::unfold(Some(self), |scan| async { Some(scan?.next().await) })
     }
 
     /// The next page, and the rest of the scan.
-    async fn next(mut self) -> Option<(Vec<Result<T, Error>>, Option<Self>)> {
+    async fn next(mut self) -> (Vec<Result<T, Error>>, Option<Self>) {
         let ScanReply { keys, next, receipt } = match self.page().await {
             Ok(page) => page,
-            Err(error) => return Some((vec![Err(error)], None)),
+            Err(error) => return (vec![Err(error)], None),
         };
         let mut items: Vec<_> = match &self.bucket.settings.session {
             None => keys.into_iter().map(|key| self.item(key, &receipt)).collect(),
@@ -218,7 +243,7 @@ impl<T: Send + 'static> Scan<T> {
         }
         let goes_on = next.is_some() && self.limit != Some(0);
         next.into_iter().for_each(|last| self.range.resume(last));
-        Some((items, goes_on.then_some(self)))
+        (items, goes_on.then_some(self))
     }
 
     /// Corrects a page that ends with the key `last`: each key that the session knows is shown as a read in the session

@@ -26,6 +26,7 @@
 mod changes;
 mod host;
 pub(crate) mod outage;
+mod poll;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::IntoFuture;
@@ -40,13 +41,13 @@ use futures::{FutureExt, TryStreamExt};
 use host::Host;
 pub use host::WatchHost;
 use outage::Outages;
+use poll::{Heard, first_nodes, long_poll};
 use quorate_protocol::api::failure::{Reason, ReplicaStatus};
-use quorate_protocol::api::range::Followed;
-use quorate_protocol::client::watch::{News, Position, Watch as Machine, WatchEffect};
+use quorate_protocol::client::watch::{Watch as Machine, WatchEffect};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{Dot, Level, Scope, ScopedLevel};
+use quorate_protocol::{Dot, Level, Options, Scope, ScopedLevel};
 use quorate_ring::NodeId;
-use quorate_rpc::kv::{NewsRequest, Sibling};
+use quorate_rpc::kv::Sibling;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -54,19 +55,17 @@ use crate::bucket::Bucket;
 use crate::error::{Error, Subject, Verb};
 use crate::kv::get::Read;
 use crate::kv::scan::Items;
-use crate::net::link::call_context;
-use crate::operation::clock::micros;
 use crate::operation::operation;
 use crate::session::{SESSION_KEYS_MAX, Session, detached};
 
-/// Most keys and prefixes that a client can watch at a time. Each keeps one request open on every connection.
+/// Most keys and prefixes that a client can watch at a time. Each keeps one request open at each replica of its keys.
 pub const WATCHES_MAX: usize = 512;
 
 /// The most keys that one watch reads at a time. The watch holds their values until the program takes the updates.
 const READS_MAX: usize = 32;
 
-/// How long a node may hold a long poll.
-const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long the first listing of a prefix waits for a slow replica, and the longest pause before a later listing.
+const LIST_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The pause before a retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
@@ -225,7 +224,7 @@ struct RunningWatch {
 /// The result of a request or a timer of the watch.
 enum Event {
     /// A long poll has ended. The news is `None` if the poll failed.
-    News(NodeId, Option<News<Bytes>>),
+    News(NodeId, Option<Heard>),
     /// The bucket does not exist, or the user may not read the watched keys.
     Fatal(Error),
     /// The topology may have changed.
@@ -236,6 +235,8 @@ enum Event {
     /// Retry the read of a key. The number counts the consecutive reads in which the key seemed lost.
     Again(Bytes, u32),
     ListAgain,
+    /// The pause before a list is over.
+    BeginList,
 }
 
 impl RunningWatch {
@@ -243,12 +244,13 @@ impl RunningWatch {
         let (permit, name) = (watch.permit()?, &watch.bucket.name);
         let session = watch.session.clone().unwrap_or_default().copied(name);
         let is_followed = |key: &Bytes| if watch.is_key { *key == watch.name } else { key.starts_with(&watch.name) };
-        let machine = Machine::of(session.keys(name).into_iter().filter(|(key, _)| is_followed(key)));
-        let mut running = Self {
+        let (seen, mut effects) = (session.keys(name).into_iter().filter(|(key, _)| is_followed(key)), Vec::new());
+        let machine = Machine::begin(seen, &first_nodes(&watch), Options::default(), &mut effects);
+        Ok(Self {
             watch,
             session,
             machine,
-            effects: Vec::new(),
+            effects,
             work: FuturesUnordered::new(),
             reads: Arc::new(Semaphore::new(READS_MAX)),
             ready: VecDeque::new(),
@@ -258,9 +260,7 @@ impl RunningWatch {
             is_up_to_date: false,
             outages: Outages::default(),
             _permit: permit,
-        };
-        running.update_members();
-        Ok(running)
+        })
     }
 
     async fn next(&mut self) -> Result<Update, Error> {
@@ -290,16 +290,19 @@ impl RunningWatch {
         }
     }
 
-    fn update_members(&mut self) {
-        let members: BTreeSet<NodeId> = self.watch.bucket.inner.members();
-        self.machine.members(&members, &mut self.effects);
-    }
-
     fn work_of(&mut self, effect: WatchEffect<Bytes>) -> BoxFuture<'static, Event> {
         match effect {
-            WatchEffect::Ask(node, since) => {
-                let asked = long_poll(self.watch.clone(), node, since);
-                async move { asked.await.map_or_else(Event::Fatal, |news| Event::News(node, news)) }.boxed()
+            WatchEffect::Ask(ask) => {
+                let asked = long_poll(self.watch.clone(), ask);
+                async move { asked.await.map_or_else(Event::Fatal, |news| Event::News(ask.node, news)) }.boxed()
+            }
+            WatchEffect::PauseBeforeList { is_first } => {
+                // The list of one key is one read, which is not worth a wait.
+                let pause_max = if self.watch.is_key { LIST_PAUSE_MAX / 20 } else { LIST_PAUSE_MAX };
+                later(
+                    if is_first { pause_max } else { rand::random_range(Duration::ZERO..pause_max) },
+                    Event::BeginList,
+                )
             }
             WatchEffect::Read(key) => self.read(key, 0),
             WatchEffect::List => {
@@ -326,22 +329,26 @@ impl RunningWatch {
     fn handle(&mut self, event: Event) -> Result<(), Error> {
         let Self { watch, machine, effects, work, outages, .. } = self;
         match event {
-            Event::News(node, Some(news)) => {
-                if !news.is_all {
+            Event::News(node, Some((news, replicas))) => {
+                if replicas.is_none() && !machine.asks_all() {
+                    machine.ask_all(&watch.bucket.inner.members(), effects);
+                }
+                if !news.is_all && machine.asks_all() {
                     // Nodes may have come or gone.
                     let inner = Arc::clone(&watch.bucket.inner);
                     work.push(async move { inner.refresh().map(|_| Event::Topology).await }.boxed());
                 }
-                machine.heard(node, news, effects);
+                machine.heard(node, news, replicas.as_ref(), effects);
             }
             Event::News(node, None) => {
                 if outages.must_read(watch, node) {
                     machine.list(effects);
                 }
-                machine.ask_again(node, effects);
+                machine.failed(node, effects);
             }
             Event::Fatal(error) => return Err(error),
-            Event::Topology => self.update_members(),
+            Event::Topology => machine.ask_all(&watch.bucket.inner.members(), effects),
+            Event::BeginList => machine.begin_list(effects),
             Event::Read(key, _, Ok(read)) => {
                 outages.succeeded(Some(key));
                 self.has_read(read);
@@ -468,38 +475,4 @@ pub(super) fn pause_after(error: &Error) -> Duration {
 fn is_overloaded(error: &Error) -> bool {
     error.reason() == Some(&Reason::Overloaded)
         || error.replicas().iter().any(|report| report.status == ReplicaStatus::Refused(Refusal::Overloaded))
-}
-
-/// Long-polls a node for changed keys. If that fails, pauses and returns `None`.
-async fn long_poll(watch: Watch, node: NodeId, since: Option<Position>) -> Result<Option<News<Bytes>>, Error> {
-    let Bucket { inner, name, settings } = &watch.bucket;
-    let bucket = inner.bucket(name, inner.budget(settings.deadline)).await;
-    let (snapshot, info) = bucket.map_err(|reason| Error::Invalid {
-        operation: Box::new(operation(Verb::Watch, watch.subject(), name, settings.level)),
-        reason: Box::new(reason),
-    })?;
-    let news = async {
-        let link = snapshot.links.get(&node)?;
-        let channel = link.channel().await.ok()?;
-        let followed = Followed { bucket: info.id, name: watch.name.clone(), is_key: watch.is_key };
-        let request = NewsRequest { followed, since, micros_left: micros(LONG_POLL_TIMEOUT) };
-        tokio::select! {
-            biased;
-            news = channel.calls.news(call_context(LONG_POLL_TIMEOUT), request) => news.ok(),
-            () = link.until_silent(&channel) => None,
-        }
-    };
-    match news.await {
-        Some(Ok(news)) => Ok(Some(news)),
-        Some(Err(failure)) if failure.reason.is_denial() => Err(Error::Failed {
-            operation: Box::new(operation(Verb::Watch, watch.subject(), name, settings.level)),
-            coordinator: node,
-            outcome: failure.outcome,
-            failure: Box::new(failure),
-        }),
-        _ => {
-            sleep(RETRY_PAUSE).await;
-            Ok(None)
-        }
-    }
 }

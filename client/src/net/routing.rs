@@ -7,6 +7,7 @@
 //! **Rules.**
 //! - *Among replicas that answer*: draw two, and ask the clearly faster one first. If they are about equally fast, the
 //!   draw decides. Once in a while the draw alone decides, so that a node that was slow once is measured again.
+//! - *For a client that knows its zone*: the replicas in that zone come first, if they answer.
 //! - *For reads with affinity*, as in the Python package: the first of the two is the same node for a short while.
 //! - *For linearizable operations* instead: the replicas that answer, in ring order. All clients then use the same
 //!   coordinator, which batches the operations on a key. Two proposers would compete. Any other node works too, only

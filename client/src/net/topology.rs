@@ -8,13 +8,13 @@
 //! **Invariants.** A snapshot's ring has a table for the replica count of each of the snapshot's buckets, and the
 //! snapshot has a link for every member.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_protocol::membership::layout::Regions;
 use quorate_protocol::{BucketProperties, ScopedLevel};
-use quorate_ring::{NodeId, PartitionId, PlacementError, Region, Ring};
+use quorate_ring::{NodeId, PartitionId, PlacementError, Region, Ring, Zone};
 use quorate_rpc::hello::Class;
 use quorate_rpc::kv::{Local, Topology};
 use quorate_rpc::login::Login;
@@ -46,6 +46,7 @@ pub(crate) struct LinkSettings {
     /// The node in this process, if there is one.
     pub(crate) local: Option<Arc<dyn Local>>,
     pub(crate) region: Option<Region>,
+    pub(crate) zone: Option<Zone>,
 }
 
 impl LinkSettings {
@@ -75,6 +76,8 @@ pub(crate) struct Snapshot {
     pub(crate) regions: Arc<Regions>,
     /// The client's own region.
     region: Option<Region>,
+    /// The members in the client's own zone.
+    pub(crate) in_zone: BTreeSet<NodeId>,
     pub(crate) links: BTreeMap<NodeId, Arc<Link>>,
     buckets: Vec<Arc<BucketProperties>>,
 }
@@ -134,7 +137,9 @@ impl Snapshot {
         }
         let buckets = topology.buckets.iter().cloned().map(Arc::new).collect();
         let (regions, region) = (Arc::new(regions), settings.region());
-        Ok(Self { topology: Arc::new(topology), ring: Arc::new(ring), regions, region, links, buckets })
+        let in_zone = ring.members().iter().filter(|it| it.zone.is_some() && it.zone == settings.zone);
+        let in_zone = in_zone.map(|member| member.id).collect();
+        Ok(Self { topology: Arc::new(topology), ring: Arc::new(ring), regions, region, in_zone, links, buckets })
     }
 
     pub(crate) fn bucket(&self, name: &str) -> Option<Arc<BucketProperties>> {

@@ -15,6 +15,7 @@ use quorate_protocol::api::range::RangeEnd;
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::client::watch::News;
+use quorate_protocol::client::watch::polls::Replicas;
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::dedup::{Lookup, Recorded};
@@ -30,10 +31,10 @@ use quorate_protocol::{
 use quorate_ring::{Member, Partitions, RingEpoch, RingSpec};
 use quorate_rpc::hello::{self, HelloRefusal, HelloReply, Welcome};
 use quorate_rpc::kv::{
-    ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, ConfirmRequest, Expiry, KeyValue, LayoutRequest,
-    NewsRequest, NotAppliedWhy, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, QueryReply, QueryRequest,
-    ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, SettleRequest, UnknownWhy, WriteContext,
-    WriteReply, WriteRequest, Writes,
+    ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, ConfirmRequest, Expiry, FollowRequest, KeyValue,
+    LayoutRequest, NewsRequest, NotAppliedWhy, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, QueryReply,
+    QueryRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, SettleRequest, UnknownWhy,
+    WriteContext, WriteReply, WriteRequest, Writes,
 };
 use quorate_rpc::transport;
 use tarpc::context;
@@ -570,6 +571,10 @@ impl KeyValue for Server {
     }
 
     async fn compare(self, _: tarpc::context::Context) {}
+
+    async fn follow(self, _: tarpc::context::Context, _: FollowRequest) -> Result<(News<Bytes>, Replicas), Failure> {
+        Err(Failure::refused(Reason::Overloaded))
+    }
 
     async fn news(self, _: tarpc::context::Context, _: NewsRequest) -> Result<News<Bytes>, Failure> {
         Err(Failure::refused(Reason::Overloaded))

@@ -138,6 +138,15 @@ async fn a_scan_reads_every_key_that_has_a_value_once_and_in_order() {
     assert_eq!(pages, 100 / 5);
 }
 
+#[tokio::test]
+async fn a_long_count_goes_on_partition_by_partition_and_counts_each_key_once() {
+    let mut cluster = Cluster::start(3).await;
+    let client = filled(&mut cluster, 400).await;
+    let keys = || client.default_bucket().keys().page_keys(1).after("key009");
+    assert_eq!(keys().count().await.expect("answered"), 390);
+    assert_eq!(keys().prefix("key3").count().await.expect("answered"), 100);
+}
+
 /// The cursor is a key: another client, or one that was started again, goes on with it.
 #[tokio::test]
 async fn a_scan_goes_on_behind_any_key() {

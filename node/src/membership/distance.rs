@@ -1,4 +1,4 @@
-//! Distances: which peers are in other regions, and the measured round trip to each.
+//! Distances: which peers are in other regions or in the node's zone, and the measured round trip to each.
 //!
 //! Every wait for such a *far* peer grows by its round trip. So does the wait for any peer whose round trip is above
 //! [`NEAR_MICROS_MAX`]. For all others the configured times hold as they are. Safety does not depend on any of this.
@@ -22,6 +22,7 @@ const STRIKING_MICROS: u64 = 250_000;
 #[derive(Debug, Default)]
 pub struct Distance {
     is_far: AtomicBool,
+    pub(super) is_in_zone: AtomicBool,
     last_micros: AtomicU64,
     micros: AtomicU64,
 }

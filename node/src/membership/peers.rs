@@ -118,6 +118,8 @@ impl Peer {
 pub struct Peers {
     by_id: ArcSwap<BTreeMap<NodeId, Arc<Peer>>>,
     has_far: AtomicBool,
+    /// Whether some peer is in this node's zone.
+    shares_zone: AtomicBool,
     /// Whether some peer is not near, in whichever region.
     has_distance: AtomicBool,
     round_trip_micros: AtomicU64,
@@ -138,11 +140,25 @@ impl Peers {
             (id, known.unwrap_or_else(|| Arc::new(Peer::new(id, address, &settings.timing))))
         };
         let (peers, regions): (BTreeMap<_, _>, _) = (members.into_iter().map(entry).collect(), layout.regions());
+        let zone = |id| layout.members().get(id).and_then(|site| site.zone.as_ref());
         for (id, peer) in &peers {
+            peer.distance.is_in_zone.store(zone(id).is_some() && zone(id) == zone(&settings.id), Ordering::Relaxed);
             peer.distance.set_far(regions.of(*id).zip(regions.of(settings.id)).is_some_and(|(its, own)| its != own));
         }
         self.has_far.store(peers.values().any(|peer| peer.distance.is_far()), Ordering::Relaxed);
+        let shares_zone = peers.values().any(|peer| peer.distance.is_in_zone.load(Ordering::Relaxed));
+        self.shares_zone.store(shares_zone, Ordering::Relaxed);
         self.by_id.store(Arc::new(peers));
+    }
+
+    /// Moves this node and the peers in its zone to the front, unless they have a long round trip.
+    #[inline]
+    pub(crate) fn prefer_zone(&self, me: NodeId, nodes: &mut [NodeId]) {
+        if self.shares_zone.load(Ordering::Relaxed) {
+            let is_near = |it: &Distance| it.is_in_zone.load(Ordering::Relaxed) && it.micros() == 0;
+            let peers = self.by_id.load();
+            nodes.sort_by_key(|id| *id != me && !peers.get(id).is_some_and(|peer| is_near(&peer.distance)));
+        }
     }
 
     /// Whether some are in other regions.

@@ -10,14 +10,18 @@
 //!   ([`Rebalancer::next`](quorate_protocol::membership::rebalance::Rebalancer::next)) to the [`register`], after
 //!   any step of [`healing`]. A leaving member proposes its last step itself.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_anti_entropy::Part;
+use quorate_anti_entropy::merkle::KeyCounts;
 use quorate_protocol::api::failure::Reason;
 use quorate_protocol::api::message::NotChanged;
-use quorate_protocol::membership::layout::{Damage, Group, Layout, LayoutChange, LayoutRefusal, Objection};
-use quorate_protocol::membership::rebalance::{must_wipe, role, without};
+use quorate_protocol::membership::layout::{
+    Buckets, Damage, Group, Layout, LayoutChange, LayoutRefusal, Objection, Placed, RECOVERY_JUMP_MIN,
+};
+use quorate_protocol::membership::rebalance::{MOVING_MAX, RECORD_BYTES_MIN, moving_max, must_wipe, role, without};
 use quorate_protocol::membership::register;
 use quorate_protocol::membership::register::Step;
 use quorate_protocol::paxos::PaxosState;
@@ -27,6 +31,7 @@ use quorate_protocol::replica::record::Role;
 use quorate_protocol::{Defect, Tick};
 use quorate_ring::{NodeId, PlacementError, RingEpoch};
 
+use super::glance::Glance;
 use super::{clear, healing, reachability, upgrade};
 use crate::coordinator::request::{Request, Response};
 use crate::env::{Disk, Event};
@@ -36,6 +41,9 @@ use crate::repair::sync::{AGAIN, ask_sums, is_unreadable};
 use crate::replica::sum;
 use crate::task::{Signal, lock, notify_all, wait};
 use crate::{Env, Node, coordinator};
+
+/// The longest pause between two looks for records that live elsewhere, in microseconds.
+const DROP_PAUSE_MAX: u64 = 64 * AGAIN;
 
 /// Why a layout could not be applied.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +86,7 @@ pub enum Stage {
 
 /// Proposes the layouts that are due, as long as the node runs.
 pub async fn run(node: &Node<impl Env>) {
-    let (mut began, mut heal_at) = (node.now(), node.now());
+    let (mut began, mut rest, mut glance) = (node.now(), Rest { heal_at: node.now(), moves: None }, Glance::default());
     for round in 1.. {
         node.env.sleep_until(began.after(node.settings.timing.step_every)).await;
         began = node.now();
@@ -87,12 +95,15 @@ pub async fn run(node: &Node<impl Env>) {
             continue;
         }
         let next = match without_damaged(node).await {
-            None => next_step(node, round, &mut heal_at).await,
+            None => next_step(node, round, &mut rest).await,
             refilling => refilling,
         };
-        if (next.is_some() || register::is_to_read(&node.layout(), node.me(), round))
-            && let Err(error) = agree(node, next.as_ref()).await
-        {
+        let agreed = match next {
+            Some(next) => agree(node, Some(&next)).await.map(drop),
+            None if register::is_to_read(&node.layout(), node.me(), round) => glance.read_if_changed(node).await,
+            None => Ok(()),
+        };
+        if let Err(error) = agreed {
             tracing::debug!(%error, "the register of layouts could not be read or written");
             let pause = register::backoff_micros(&node.layout(), node.me(), (began, node.now()));
             if pause > 0 {
@@ -102,28 +113,46 @@ pub async fn run(node: &Node<impl Env>) {
     }
 }
 
+/// What a node need not look at for now.
+struct Rest {
+    /// The next time to look for a step of healing.
+    heal_at: Tick,
+    /// A ring epoch in which all groups are at rest where they belong.
+    moves: Option<RingEpoch>,
+}
+
 /// The layout after all rebalancing steps that are due, if this node is the one to propose them.
-async fn next_step(node: &Node<impl Env>, round: u64, heal_at: &mut Tick) -> Option<Layout> {
+async fn next_step(node: &Node<impl Env>, round: u64, rest: &mut Rest) -> Option<Layout> {
     let (layout, is_up) = (node.layout(), |other| node.is_up(other));
     let gone = without(&layout, node.me(), || !node.disk.hint_targets().is_empty(), node.options());
     if gone.is_some() || !register::is_to_propose(&layout, node.me(), is_up, round) {
         return gone;
     }
-    if let healed @ Some(_) = healing::next_step(node, &layout, heal_at).await {
+    if let healed @ Some(_) = healing::next_step(node, &layout, &mut rest.heal_at).await {
         return healed;
+    }
+    if rest.moves == Some(layout.epoch()) {
+        return None;
     }
     let ring = Some(node.placement.map()).filter(|map| map.layout.epoch() == layout.epoch())?.ring.clone();
     let aim = |group| layout.aim(group, ring.as_deref()?);
+    let limits = move_limits(node, &layout);
     let next = |may_take: &dyn Fn(NodeId) -> bool| {
         lock(&node.rebalancer).next_among(
             &layout,
             aim,
             |group| layout.is_used(group),
             (is_up, may_take),
+            |buckets| limits.get(&buckets).copied().unwrap_or(MOVING_MAX),
             node.options(),
         )
     };
-    let wanted = next(&is_up)?;
+    let Some(wanted) = next(&is_up) else {
+        let rests =
+            |(group, placed): (Group, &Placed)| placed.is_settled() && aim(group).is_none_or(|it| *it == placed.homes);
+        rest.moves = layout.iter().all(rests).then(|| layout.epoch());
+        return None;
+    };
     let begins = wanted.iter().any(|(_, placed)| placed.next.is_some() && placed.since == wanted.epoch());
     if !begins || node.options().has(Defect::MovedToUnreached) {
         return Some(wanted);
@@ -132,14 +161,27 @@ async fn next_step(node: &Node<impl Env>, round: u64, heal_at: &mut Tick) -> Opt
     next(&|member| reached.contains(&member))
 }
 
+/// Returns how many groups of some buckets may move at a time. This node's own groups stand for the size of all.
+fn move_limits(node: &Node<impl Env>, layout: &Layout) -> BTreeMap<Buckets, usize> {
+    let mut held = BTreeMap::<Buckets, (u64, u64)>::new();
+    for (group, _) in layout.iter().filter(|(_, placed)| placed.is_intact(node.me())) {
+        let counts = |(bucket, partition)| node.storage.with_trees(|trees| trees.counts(bucket, partition));
+        let bytes = |it: KeyCounts| it.live_bytes.max((it.live + it.deleted).saturating_mul(RECORD_BYTES_MIN));
+        let (groups, all_bytes) = held.entry(group.buckets).or_default();
+        *groups += 1;
+        *all_bytes = layout.parts_of(group).into_iter().map(counts).map(bytes).fold(*all_bytes, u64::saturating_add);
+    }
+    held.retain(|_, _| node.is_counted.load(Ordering::Relaxed));
+    held.into_iter().map(|(buckets, (groups, bytes))| (buckets, moving_max(layout, bytes / groups))).collect()
+}
+
 /// Returns a layout in which this node wipes and rebuilds its unreadable parts, as far as [`Damage`] allows.
 async fn without_damaged(node: &Node<impl Env>) -> Option<Layout> {
-    let layout = node.layout();
-    let mut damaged = layout.parts();
-    damaged.retain(|part| node.disk.is_part_damaged(*part));
-    if damaged.is_empty() {
+    if !node.disk.has_damage() {
         return None;
     }
+    let layout = node.layout();
+    let mut damaged = layout.parts();
     damaged.retain(|part| is_unreadable(node, *part));
     let is_damaged = |group| layout.parts_of(group).iter().any(|part| damaged.contains(part));
     let mut damage = Damage::new(&layout, node.me(), is_damaged);
@@ -285,6 +327,7 @@ async fn apply(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), LearnEr
     healing::log_steps(&node.layout(), &layout);
     // Requests can reach the damaged parts until the switch, so the node wipes those parts after the switch.
     let lost = parts_to_wipe(node, &layout, Role::Refilling);
+    let is_recovery = layout.epoch().0 - node.layout().epoch().0 >= u64::from(RECOVERY_JUMP_MIN);
     node.switch(&layout, &lost).await;
     if !lost.is_empty() {
         if let Err(refusal) = drop_parts(node, &lost).await {
@@ -305,7 +348,7 @@ async fn apply(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), LearnEr
     coordinator::move_operations(node);
     node.placement.announce(layout.epoch());
     node.env.observe(Event::LayoutAnnounced);
-    node.storage.watchers.moved();
+    node.storage.watchers.wake_all(is_recovery || !lost.is_empty());
     [&node.sync_now, &node.drop_now, &node.readdress_now].into_iter().for_each(Signal::raise);
     Ok(())
 }
@@ -369,11 +412,14 @@ fn parts_to_wipe(node: &Node<impl Env>, next: &Layout, wanted: Role) -> Vec<Stor
 /// Drops the records of keys that live elsewhere, as long as the node runs: once no peer can need the records, or once
 /// they are unreadable. Also drops the records of cleared buckets.
 pub async fn keep_dropping(node: &Node<impl Env>) {
+    let mut pause = AGAIN;
     loop {
+        let mut is_done = node.is_counted.load(Ordering::Relaxed) && !node.disk.has_damage();
         let layout = {
             // The lock delays a layout that makes this node a replica again.
             let _layout_stays = node.placement.lock().await;
             let parts = left_behind(node);
+            is_done &= parts.is_empty();
             if let Err(refusal) = drop_parts(node, &parts).await {
                 tracing::debug!(%refusal, "records of keys that live elsewhere are not dropped yet");
             }
@@ -381,8 +427,16 @@ pub async fn keep_dropping(node: &Node<impl Env>) {
         };
         if let Err(refusal) = clear::drop_retired(node, &layout).await {
             tracing::debug!(%refusal, "records of a cleared bucket are not dropped yet");
+            is_done = false;
         }
-        wait(node, node.drop_now.raised(), node.now().after(AGAIN)).await;
+        // A look costs time for each part, and little but a layout or damage leaves anything behind.
+        pause = if is_done { DROP_PAUSE_MAX.min(2 * pause) } else { AGAIN };
+        for _ in 0..pause / AGAIN {
+            if wait(node, node.drop_now.raised(), node.now().after(AGAIN)).await || node.disk.has_damage() {
+                pause = AGAIN / 2;
+                break;
+            }
+        }
     }
 }
 

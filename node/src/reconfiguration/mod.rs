@@ -2,6 +2,7 @@
 //! node before it gets keys, and [`upgrade`] raises the cluster version. `clear` drops all keys of a bucket.
 
 pub(crate) mod clear;
+mod glance;
 pub mod healing;
 pub mod layout;
 pub(crate) mod reachability;

@@ -91,6 +91,24 @@ pub(crate) struct PartLog {
     /// Held while the log begins, ends or is trimmed.
     upkeep: futures::lock::Mutex<()>,
     pub(crate) checkpoints: Mutex<BTreeMap<NodeId, Checkpoint>>,
+    /// One more than the second of the last read at `within:T`, or zero.
+    read_in: AtomicU64,
+}
+
+impl PartLog {
+    /// Notes a read at `within:T`.
+    pub(crate) fn note_bounded_read(&self, now: Tick) {
+        // Reading is cheaper than writing, and nearly always enough.
+        if self.read_in.load(Ordering::Relaxed) <= now.0 / 1_000_000 {
+            self.read_in.fetch_max(now.0 / 1_000_000 + 1, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the part has had a read at `within:T` in about the last `micros`.
+    pub(crate) fn has_bounded_reads(&self, now: Tick, micros: u64) -> bool {
+        let second = self.read_in.load(Ordering::Relaxed);
+        second > 0 && now.0 < second * 1_000_000 + micros
+    }
 }
 
 /// A run of entries of a change log, and the part's unfinished keys, read from one snapshot.

@@ -132,11 +132,12 @@ pub(crate) fn slow(node: &Node<impl Env>, replicas: &[NodeId]) -> Option<NodeId>
     (micros >= SLOW_MIN && micros / SLOW_FACTOR > next).then_some(slowest)
 }
 
-/// Sorts replicas into the order in which a read asks them: by distance, with a slow replica last in its region, and
-/// stalled replicas at the end.
+/// Sorts replicas into the order in which a read asks them: those in this node's zone, then by distance. A slow replica
+/// comes last in its region, and stalled replicas come at the end.
 pub(crate) fn preferred(node: &Node<impl Env>, replicas: impl IntoIterator<Item = NodeId>, now: Tick) -> Vec<NodeId> {
     let mut replicas = Vec::from_iter(replicas);
     node.env.sort_by_distance(&mut replicas);
+    node.peers.prefer_zone(node.me(), &mut replicas);
     if let Some(slow) = slow(node, &replicas) {
         replicas.sort_by_key(|replica| *replica == slow);
     }

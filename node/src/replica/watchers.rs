@@ -7,9 +7,12 @@
 //! - *Upon a change that readers can see*: note the key, and answer all watches of it.
 //! - *Upon a new watch*: answer at once if one of its keys has changed, or if its position is too old or from another
 //!   process. Otherwise answer at the next change.
-//! - *Upon a new layout*: answer all watches that the list is incomplete. Other replicas may have seen more changes.
+//! - *Upon becoming a replica*: note the position. A watch that comes because of the move begins there.
+//! - *Upon a new layout*: wake all watches, with no keys. The [service](mod@crate::service::watch) decides whose client
+//!   must know.
+//! - *Upon lost data*, as in a recovery: no position is valid any more. Keys may have gone back without a change.
 //!
-//! The node notes no changes before its first watch.
+//! Before its first watch, the node notes changes only for a while after it has become a replica.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,8 +23,10 @@ use futures::channel::oneshot;
 use quorate_protocol::api::range::Followed;
 use quorate_protocol::client::watch::{News, Position};
 use quorate_protocol::membership::incarnation::IncarnationId;
+use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::replica::key::StorageKey;
-use quorate_protocol::{Defect, Options};
+use quorate_protocol::{BucketId, Defect, Options};
+use quorate_ring::{NodeId, PartitionId};
 
 use crate::task::lock;
 
@@ -35,6 +40,9 @@ const KEYS_MAX: usize = 256;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatchId(u64);
 
+/// One partition of a keyspace, or any of its partitions.
+pub type Within = (BucketId, Option<PartitionId>);
+
 /// Recent changes and waiting watches. `W` is the handle that answers a watch.
 #[derive(Debug)]
 pub struct Watched<W> {
@@ -45,6 +53,10 @@ pub struct Watched<W> {
     /// The number of waiting watches for each prefix length.
     lengths: BTreeMap<usize, usize>,
     asked: u64,
+    /// The number of changes at which this process last became a replica.
+    replica_since: BTreeMap<Within, u64>,
+    /// The number of changes up to which they are noted even if no watch has begun.
+    noted_until: u64,
     options: Options,
 }
 
@@ -59,13 +71,24 @@ impl<W> Watched<W> {
     #[must_use]
     pub fn new(incarnation: u64, options: Options) -> Self {
         let (recent, waiting, lengths) = (VecDeque::new(), BTreeMap::new(), BTreeMap::new());
-        Self { incarnation, changes: 0, recent, waiting, lengths, asked: 0, options }
+        Self {
+            incarnation,
+            changes: 0,
+            recent,
+            waiting,
+            lengths,
+            asked: 0,
+            replica_since: BTreeMap::new(),
+            noted_until: 0,
+            options,
+        }
     }
 
     /// Notes that readers may see a change of a key. Returns the watches to wake, with their responses.
     #[must_use]
     pub fn changed(&mut self, key: &StorageKey) -> Vec<(W, News<Bytes>)> {
-        if self.asked == 0 {
+        if !self.notes_changes() {
+            self.replica_since.clear();
             return Vec::new();
         }
         self.changes += 1;
@@ -82,12 +105,30 @@ impl<W> Watched<W> {
         waiting.into_iter().map(|watcher| (watcher, news.clone())).collect()
     }
 
-    /// Notes that other nodes may have seen changes that this one has not. Returns all watches, with their responses.
+    fn notes_changes(&self) -> bool {
+        self.asked > 0 || self.changes < self.noted_until
+    }
+
+    /// Notes that the node is about to become a replica.
+    pub fn becomes_replica(&mut self, of: Within) {
+        self.replica_since.insert(of, self.changes);
+        self.noted_until = self.changes + RECENT_MAX as u64;
+    }
+
+    /// The position at which this process last became a replica.
     #[must_use]
-    pub fn moved(&mut self) -> Vec<(W, News<Bytes>)> {
-        // Earlier positions are no longer valid.
-        self.incarnation = self.incarnation.wrapping_add(1);
-        let news = News { is_all: false, ..self.nothing() };
+    pub fn replica_since(&self, of: Within) -> Option<Position> {
+        self.replica_since.get(&of).map(|changes| Position { changes: *changes, ..self.position() })
+    }
+
+    /// Returns all watches, with empty responses. If data `is_lost`, no earlier position is valid from now on.
+    #[must_use]
+    pub fn wake_all(&mut self, is_lost: bool) -> Vec<(W, News<Bytes>)> {
+        if is_lost {
+            self.incarnation = self.incarnation.wrapping_add(1);
+            self.replica_since.clear();
+        }
+        let news = News { is_all: !is_lost, ..self.nothing() };
         self.lengths.clear();
         let waiting = std::mem::take(&mut self.waiting).into_values().flatten();
         waiting.map(|(_, watcher)| (watcher, news.clone())).collect()
@@ -144,6 +185,12 @@ impl<W> Watched<W> {
         }
     }
 
+    /// Notes all changes from now on. Returns the position behind the last change.
+    pub fn begin(&mut self) -> Position {
+        self.asked += 1;
+        self.position()
+    }
+
     fn position(&self) -> Position {
         Position { run: self.incarnation, changes: self.changes }
     }
@@ -181,8 +228,8 @@ type Listener = oneshot::Sender<News<Bytes>>;
 #[derive(Debug)]
 pub struct Watchers {
     watched: Mutex<Watched<Listener>>,
-    /// Whether any watch has begun. Until the first watch, changes take no lock here. The client of that watch reads
-    /// the keys afterwards, under the keys' locks.
+    /// Whether changes are noted. Until then they take no lock here. The client of the first watch reads the keys
+    /// afterwards, under the keys' locks.
     is_used: AtomicBool,
 }
 
@@ -193,20 +240,42 @@ impl Watchers {
 
     /// Locks the table for a watch.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Watched<Listener>> {
+        let watched = lock(&self.watched);
         self.is_used.store(true, Ordering::SeqCst);
-        lock(&self.watched)
+        watched
     }
 
     /// Wakes the watches of a key that readers may find changed.
     pub fn changed(&self, key: &StorageKey) {
         if self.is_used.load(Ordering::SeqCst) {
-            self.notify(|watched| watched.changed(key));
+            self.notify(|watched| {
+                if !watched.notes_changes() {
+                    self.is_used.store(false, Ordering::SeqCst);
+                }
+                watched.changed(key)
+            });
         }
     }
 
-    /// Wakes all watches: keys have other replicas, which may have seen other changes.
-    pub(crate) fn moved(&self) {
-        self.notify(Watched::moved);
+    /// Notes of which keys the node `me` becomes a replica. The caller has yet to switch to the layout `after`.
+    pub(crate) fn before_switch(&self, me: NodeId, before: &Layout, after: &Layout) {
+        for (keyspace, _) in after.groups_by_bucket() {
+            let [before, after] =
+                [before, after].map(|it| it.of_keyspace(keyspace).iter().map(|it| it.homes.contains(me)));
+            let mut had_none = before.clone().all(|was| !was);
+            for (partition, _) in (0..).map(PartitionId).zip(before.zip(after)).filter(|(_, (was, is))| *is && !was) {
+                let mut watched = self.lock();
+                watched.becomes_replica((keyspace, Some(partition)));
+                if std::mem::take(&mut had_none) {
+                    watched.becomes_replica((keyspace, None));
+                }
+            }
+        }
+    }
+
+    /// See [`Watched::wake_all`].
+    pub(crate) fn wake_all(&self, is_lost: bool) {
+        self.notify(|watched| watched.wake_all(is_lost));
     }
 
     /// How many watches wait.
@@ -288,7 +357,21 @@ mod tests {
             }
         }
         assert_eq!(notified.len(), RECENT_MAX);
-        assert!(watched.moved().into_iter().all(|((), news)| !news.is_all));
-        assert!(!watched.ask(all(), Some(news.position), ()).expect_err("homes have moved").is_all);
+        assert!(watched.wake_all(false).into_iter().all(|((), news)| news.is_all));
+        watched.ask(all(), Some(news.position), ()).expect("a new layout changes no key");
+        assert!(watched.wake_all(true).into_iter().all(|((), news)| !news.is_all));
+        assert!(!watched.ask(all(), Some(news.position), ()).expect_err("data is lost").is_all);
+    }
+
+    #[test]
+    fn a_new_replica_notes_changes_before_its_first_watch_but_not_for_ever() {
+        let (part, all) = ((BucketId(0), Some(PartitionId(3))), || followed("", false));
+        for (changes, is_known) in [(1, true), (RECENT_MAX, true), (RECENT_MAX + 1, false)] {
+            let mut watched = Watched::new(7, Options::default());
+            watched.becomes_replica(part);
+            (0..changes).for_each(|_| assert!(watched.changed(&key("a")).is_empty()));
+            let news = watched.ask(all(), watched.replica_since(part), ()).expect_err("a key has changed");
+            assert_eq!((news.is_all, news.keys.len()), (is_known, usize::from(is_known)));
+        }
     }
 }

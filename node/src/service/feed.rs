@@ -6,6 +6,7 @@
 //!
 //! **Rules**, for each partition.
 //! - Follow one intact [`replica`] in whose log the consumer has a position. *Upon a failure*: try the next one.
+//! - In a large cluster, ask no further in a partition that is [`quiet`].
 //! - Read each key that it names, with its record as the session. The position moves only past keys that were read.
 //! - *Upon the end of its log*: the replica adds what [`witness`]es have and it lacks. Take its checkpoints as
 //!   positions in the logs of the other replicas.
@@ -16,6 +17,7 @@
 //! A reset always follows a page without positions. So a consumer that repeats a page never continues a listing whose
 //! marks a later reset has replaced.
 
+pub(crate) mod quiet;
 pub mod replica;
 pub(crate) mod rollback;
 pub mod witness;
@@ -167,6 +169,17 @@ async fn ask_replicas(
     {
         return Err(failure);
     }
+    let following = by_replica.values().flatten().map(|index| &all[*index].progress).filter(|it| it.is_following());
+    let following = Vec::from_iter(following);
+    let quiet =
+        Box::pin(quiet::find(node, (layout, ask), &following, node.now().after(until.since(node.now()) / 4))).await;
+    for (replica, indexes) in &mut by_replica {
+        for index in Vec::from_iter(indexes.extract_if(.., |index| quiet.contains(&all[*index].progress.partition))) {
+            let nothing = ChangedKeys { end: all[index].progress.at(*replica), ..ChangedKeys::default() };
+            all[index].hear(node, *replica, Ok(nothing));
+        }
+    }
+    by_replica.retain(|_, indexes| !indexes.is_empty());
     let (keys_max, mut asked) = (ask.keys_max.div_ceil(by_replica.len().max(1) as u32), Vec::new());
     for (replica, indexes) in &mut by_replica {
         indexes.sort_unstable();
@@ -334,6 +347,7 @@ impl Partition {
             range: Range { prefix: ask.prefix.clone(), after: self.progress.listing.clone(), ..Range::default() },
             with_values: false,
             keys_max: if next.more { next.keys.len() as u32 } else { ask.keys_max.div_ceil(AT_ONCE_MAX as u32) },
+            bytes_max: None,
         };
         let reserve = |bytes| reserve(node, bytes / AT_ONCE_MAX);
         let page = match Box::pin(scan::page(node, request, (Level::Quorum.into(), false), until, reserve)).await {

@@ -137,7 +137,7 @@ pub(super) async fn hand_over_range(
             return Err(failed(ReplicaStatus::Refused(refusal)));
         }
         for keys in page.keys.chunks(scan::page::READS_MAX) {
-            let one = async |held: &scan::page::HeldKey| {
+            let one = async |held: &scan::held::HeldKey| {
                 let key = node.key(request.bucket, held.key.clone()).ok_or(Refusal::UnknownBucket)?;
                 let operation = Operation::Read { seen: None };
                 let placed = parts.get(&held.partition).ok_or(Refusal::Malformed)?;

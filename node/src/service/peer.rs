@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
@@ -10,7 +11,7 @@ use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 
-use super::{feed, relay, scan};
+use super::{bounded, feed, relay, scan};
 use crate::admission::quota;
 use crate::env::Event;
 use crate::membership::{impairment, lag};
@@ -53,10 +54,11 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         TaskRequest::Ping => Ok(TaskResponse::Done),
         TaskRequest::Replica(Calls(calls)) => Ok(TaskResponse::Replica(replica(node, &calls, true).await)),
         TaskRequest::Range(request) => scan::held(node, request).await.map(TaskResponse::Range),
-        TaskRequest::RangeTo(end, mut request) => {
-            request.range.end = end;
-            scan::held(node, *request).await.map(TaskResponse::Range)
+        TaskRequest::RangeTo(end, it) => scan::held(node, it.with(end, None)).await.map(TaskResponse::Range),
+        TaskRequest::RangeShare(bytes, end, it) => {
+            scan::held(node, it.with(end, Some(bytes))).await.map(TaskResponse::Range)
         }
+        TaskRequest::ReadWithin(read) => Box::pin(bounded::answer(node, *read)).await,
         TaskRequest::Sums(parts) => sync::sums(node, from, &parts).map(TaskResponse::Sums),
         TaskRequest::Keys(request) => sync::keys(node, request).await.map(TaskResponse::Keys),
         TaskRequest::Versions(bucket, key, after) => sync::versions(node, bucket, &key, after).await,
@@ -93,10 +95,7 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         TaskRequest::Pages(bucket, key, request) => {
             Box::pin(fetch::answer(node, node.locate(bucket, &key), *request)).await
         }
-        TaskRequest::Gateway(message) => {
-            let gateway = lock(&node.gateway).as_ref().and_then(Weak::upgrade);
-            Ok(TaskResponse::Gateway(gateway.map(|it| it.receive(from, &message)).unwrap_or_default()))
-        }
+        TaskRequest::Gateway(message) => Ok(TaskResponse::Gateway(to_gateway(node, from, &message))),
         TaskRequest::Poll(request) => Box::pin(sync::poll::answer(node, request)).await.map(TaskResponse::Poll),
         TaskRequest::Changes(request) => {
             Box::pin(feed::replica::answer(node, *request)).await.map(TaskResponse::Changes)
@@ -104,6 +103,7 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         TaskRequest::Witness(request) => {
             Box::pin(feed::replica::testify(node, *request)).await.map(TaskResponse::Changes)
         }
+        TaskRequest::Quiet(request) => Box::pin(feed::quiet::answer(node, &request)).await.map(TaskResponse::Quiet),
         TaskRequest::Holds(seen) => Ok(TaskResponse::Holds(feed::rollback::holds(node, seen))),
         TaskRequest::View => Ok(TaskResponse::View(Box::new(healing::view(node)))),
         TaskRequest::Misses(peers, count) => Ok(TaskResponse::Reached(impairment::hear(node, from, peers, count))),
@@ -116,6 +116,11 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         }
     };
     answer.unwrap_or_else(TaskResponse::Refused)
+}
+
+fn to_gateway(node: &Node<impl Env>, from: NodeId, message: &[u8]) -> Bytes {
+    let gateway = lock(&node.gateway).as_ref().and_then(Weak::upgrade);
+    gateway.map(|it| it.receive(from, message)).unwrap_or_default()
 }
 
 /// Serves the requests of one message, and waits until the replies may leave. A task's writes (`is_background`) are
@@ -235,7 +240,6 @@ fn keep_within(answers: &mut [ReplicaReply], bytes_max: usize) {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use quorate_protocol::version::hlc::Hlc;
     use quorate_protocol::{Actor, Body, Context, Dot, KeyEpoch, Siblings, Version};
     use quorate_ring::NodeId;

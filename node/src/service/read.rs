@@ -229,7 +229,15 @@ pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanRep
     let level = request.level.unwrap_or_else(|| node.placement.default_level(&bucket));
     let deadline = deadline(node, begun, request.micros_left);
     let prefix = range.prefix.clone();
-    let request = RangeRequest { epoch: node.epoch(), bucket: keyspace, partitions, range, with_values, keys_max };
+    let request = RangeRequest {
+        epoch: node.epoch(),
+        bucket: keyspace,
+        partitions,
+        range,
+        with_values,
+        keys_max,
+        bytes_max: None,
+    };
     let page = page(node, request, (level, finishes && with_values), deadline, |bytes| reserve(node, bytes)).await;
     let detail = Detail::new(keyspace, &prefix, page.as_ref().ok().map(|page| &page.receipt));
     node.env.observe(Event::Answered(Op::Scan, level, begun, Ending::of(&page), &detail));

@@ -1,27 +1,27 @@
 //! Range scan: runs the state machine of [`mod@page`] for one page, and serves the range requests of peers.
 
+pub mod held;
 pub mod listing;
 pub mod page;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_protocol::api::failure::{Failure, Reason, ReplicaStatus};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::{BucketId, Level, ProtocolVersion, ScopedLevel, Tick};
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, PartitionId};
 
 use super::former_replicas;
 use crate::coordinator::request::{Operation, Request};
-use crate::env::Disk;
+use crate::env::{Disk, Event};
 use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
 use crate::replica::disk_latency;
 use crate::replica::pages::fetch::whole;
-use crate::service::scan::page::{
-    Found, HEDGE_FACTOR, HeldKey, HeldPage, KEYS_MAX, PAGE_BYTES, Scan, ScanEffect, ScanInput, ScanPage, ScanPlan,
-    has_moved, may_list,
-};
+use crate::service::scan::held::{HeldKey, HeldPage, KEYS_MAX, PAGE_BYTES, may_list};
+use crate::service::scan::page::{Found, HEDGE_FACTOR, Scan, ScanEffect, ScanInput, ScanPage, ScanPlan, has_moved};
 use crate::{Env, Node, coordinator};
 
 /// How long to wait for the newer layout that some replicas already use, in microseconds.
@@ -74,10 +74,16 @@ fn plan(
     deadline: Tick,
 ) -> Result<ScanPlan, Refusal> {
     let layout = node.layout();
-    let homes = |partition| Some((partition, layout.of_part((request.bucket, partition))?.homes.clone()));
-    let homes: BTreeMap<_, _> =
-        request.partitions.iter().copied().map(homes).collect::<Option<_>>().ok_or(Refusal::Malformed)?;
-    let nodes: BTreeSet<NodeId> = homes.values().flatten().collect();
+    let (placed, mut homes) = (layout.of_keyspace(request.bucket), BTreeMap::<_, Vec<_>>::new());
+    for partition in &request.partitions {
+        let placed = placed.get(usize::from(partition.0)).ok_or(Refusal::Malformed)?;
+        homes.entry(&placed.homes).or_default().push(*partition);
+    }
+    for partitions in homes.values_mut() {
+        partitions.sort_unstable();
+        partitions.dedup();
+    }
+    let nodes: BTreeSet<NodeId> = homes.keys().copied().flatten().collect();
     let mut preferred = disk_latency::preferred(node, nodes.iter().copied(), node.now());
     if let Some(region) = level.scope().region() {
         preferred.sort_by_key(|replica| layout.regions().of(*replica) != Some(region));
@@ -88,7 +94,7 @@ fn plan(
         finishes: false,
         listing_skips: None,
         epoch: request.epoch,
-        homes,
+        homes: homes.into_iter().map(|(homes, partitions)| (homes.clone(), partitions)).collect(),
         down: node.down(nodes.iter().copied()),
         preferred,
         order: request.range.end.order,
@@ -110,13 +116,18 @@ async fn attempt<M>(
     let read_micros = listing::read_micros(node, &plan);
     let mut scan = Scan::new(plan, node.now()).map_err(|invalid| Failure::refused(Reason::InvalidLevel(invalid)))?;
     let (mut work, mut effects, mut memory) = (FuturesUnordered::new(), Vec::new(), Vec::new());
-    let mut input = ScanInput::Start;
+    let (mut input, mut reserved) = (ScanInput::Start, Vec::new());
+    let shares_bytes = node.layout().version() >= ProtocolVersion::V21;
     loop {
         scan.step(node.now(), input, &mut effects);
-        for effect in effects.drain(..) {
+        for mut effect in effects.drain(..) {
             match effect {
                 ScanEffect::Finish(answer) => return answer,
-                ScanEffect::Ask { .. } => memory.push(reserve(PAGE_BYTES)?),
+                ScanEffect::Ask { ref mut limit, .. } => {
+                    limit.bytes = if shares_bytes { limit.bytes } else { PAGE_BYTES };
+                    memory.push(reserve(limit.bytes)?);
+                    reserved.push(limit.bytes);
+                }
                 ScanEffect::Read(_) | ScanEffect::SetTimer(..) => {}
             }
             let within = read_micros.filter(|_| matches!(effect, ScanEffect::Read(_)));
@@ -124,9 +135,10 @@ async fn attempt<M>(
             work.push(carry_out(node, request, (level, deadline), effect));
         }
         input = work.next().await.expect("its deadline ends it");
-        if let ScanInput::Held(_, Ok(page)) = &input {
-            // The last key of a replica's page may be far larger than a page.
-            memory.push(reserve(page.keys.iter().map(HeldKey::bytes).sum::<usize>().saturating_sub(PAGE_BYTES))?);
+        if let ScanInput::Held(question, Ok(page)) = &input {
+            // The last key of a replica's page may be far larger than the replica's share.
+            let bytes: usize = page.keys.iter().map(HeldKey::bytes).sum();
+            memory.push(reserve(bytes.saturating_sub(reserved[*question]))?);
         }
     }
 }
@@ -159,8 +171,11 @@ async fn carry_out(
     effect: ScanEffect,
 ) -> ScanInput {
     match effect {
-        ScanEffect::Ask { question, to, partitions } => {
-            let request = RangeRequest { partitions, range: request.range.clone(), ..*request };
+        ScanEffect::Ask { question, to, partitions, limit, behind } => {
+            let (mut range, keys_max) = (request.range.clone(), limit.keys);
+            behind.into_iter().for_each(|last| range.resume(last));
+            let bytes_max = (limit.bytes < PAGE_BYTES).then_some(limit.bytes as u32);
+            let request = RangeRequest { partitions, range, keys_max, bytes_max, ..*request };
             // Most effects are reads, which need far less memory than this.
             ScanInput::Held(question, Box::pin(ask(node, to, request, deadline)).await)
         }
@@ -195,7 +210,9 @@ pub(super) async fn ask(
     if to == node.me() {
         return read_own(node, request).await.map_err(ReplicaStatus::Refused);
     }
-    let request = if request.range.has_end() {
+    let request = if let Some(bytes_max) = request.bytes_max {
+        TaskRequest::RangeShare(bytes_max, request.range.end.clone(), request.into())
+    } else if request.range.has_end() {
         TaskRequest::RangeTo(request.range.end.clone(), request.into())
     } else {
         TaskRequest::Range(request)
@@ -231,15 +248,23 @@ async fn read_own(node: &Node<impl Env>, mut request: RangeRequest) -> Result<He
     node.identity.verdict()?;
     request.range.check().map_err(|_too_long| Refusal::Malformed)?;
     let RangeRequest { bucket, epoch, .. } = request;
-    let check = |partition| may_list(&node.partition((bucket, partition)).ok_or(Refusal::UnknownBucket)?, epoch);
-    let asked: Vec<_> = request.partitions.iter().map(|partition| (*partition, check(*partition))).collect();
-    request.partitions = asked.iter().filter(|(_, before)| before.is_ok()).map(|(partition, _)| *partition).collect();
+    // Removes the partitions that this node may not list. Also returns the map that has decided.
+    let refuse = |partitions: &mut Vec<PartitionId>, refused: &mut Vec<_>| {
+        let map = node.placement.map();
+        let record = |partition| node.placement.partition(&map, map.bucket((bucket, partition))?, partition);
+        let check = |partition| may_list(&record(partition).ok_or(Refusal::UnknownBucket)?, epoch);
+        partitions.retain(|partition| check(*partition).map_err(|why| refused.push((*partition, why))).is_ok());
+        Arc::downgrade(&map)
+    };
+    let mut refused = Vec::new();
+    let map = refuse(&mut request.partitions, &mut refused);
+    let mut listed = request.partitions.clone();
     let mut page = node.disk.read_range(request, node.earliest_ms()).await?;
-    for (partition, before) in asked {
-        // The partition's keys may have been dropped while they were read.
-        if let Err(refusal) = before.and_then(|()| check(partition)) {
-            page.refuse(partition, refusal);
-        }
+    node.env.observe(Event::RangeRead(page.keys.len()));
+    if map.as_ptr() != Arc::as_ptr(&node.placement.map()) {
+        // A partition's keys may have been dropped while they were read.
+        refuse(&mut listed, &mut refused);
     }
+    refused.into_iter().for_each(|(partition, why)| page.refuse(partition, why));
     Ok(page)
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_ring::{NodeId, PartitionId};
+use quorate_ring::{NodeId, PartitionId, RingEpoch};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::api::collection::query::{Answer, Step};
@@ -16,6 +16,7 @@ use crate::api::staleness::Staleness;
 use crate::bounded::{at_most, at_most_while};
 use crate::client::op_ids::CONFIRMATIONS_MAX;
 use crate::client::watch::Position;
+use crate::client::watch::polls::Since;
 use crate::limits::{ANSWER_BYTES_MAX, CONTEXT_LEN_MAX, STEPS_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_WORDS_MAX};
 use crate::membership::layout::LayoutRefusal;
 use crate::paxos::state::Inapplicable;
@@ -391,6 +392,20 @@ pub struct NewsRequest {
     /// The position after which changes are wanted; absent to get the current position.
     pub since: Option<Position>,
     /// Microseconds until the client stops waiting. If nothing changes, the node answers a little earlier.
+    pub micros_left: u64,
+}
+
+/// Like [`NewsRequest`], from a client that asks only the replicas of its keys. The node also answers when the keys get
+/// other replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct FollowRequest {
+    /// The keys that the client watches.
+    pub followed: Followed,
+    /// From where changes are wanted.
+    pub since: Since,
+    /// The ring epoch by which the client knows the replicas.
+    pub epoch: RingEpoch,
+    /// Microseconds until the client stops waiting; zero for an answer at once.
     pub micros_left: u64,
 }
 

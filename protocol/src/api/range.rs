@@ -90,6 +90,13 @@ impl Range {
         (after.max(self.prefix.to_vec()), end)
     }
 
+    /// Whether no key can lie between the range's bounds.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        let (first, end) = self.bounds();
+        end.is_some_and(|end| end <= first)
+    }
+
     /// Returns the partitions that can have keys of this range: only one, if the prefix contains a whole tag.
     #[must_use]
     pub fn partitions(&self, all: Partitions) -> Vec<PartitionId> {

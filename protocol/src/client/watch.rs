@@ -7,17 +7,24 @@
 //! failed node or connection loses nothing, and no node keeps a log of states.
 //!
 //! **Rules.**
-//! - The client asks every member which of its keys have changed since the last request. The member answers when some
-//!   have. One reachable replica of a key is enough.
+//! - The client [`polls`] the replicas of its keys: which keys have changed since the last request? A replica answers
+//!   when some have. One reachable replica of a key is enough.
 //! - *Upon a key that has changed*: read it, and report it if the answer has seen more than the session had.
-//! - *Upon an answer that may lack changes*, because it is the node's first, the node has restarted, or partitions have
-//!   moved: list all keys. Read each that differs from what was reported.
+//! - *Upon an answer that may lack changes*, as the first one, or one of a node that has restarted: list all keys. Read
+//!   each that differs from what was reported.
+//! - The first listing waits a moment for the first answers of all replicas. A later one waits for a random time, so
+//!   that the restart of a node does not make all clients list at once.
 //! - *Upon a list*: report a new key as listed, unless it was read since the list began, or is being read.
+
+pub mod polls;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
+
+use self::polls::{Ask, Polls, Replicas};
+use crate::Options;
 
 /// A position in a node's sequence of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -43,9 +50,14 @@ pub struct News<K> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchEffect<K> {
     /// Ask a node for news.
-    Ask(NodeId, Option<Position>),
+    Ask(Ask),
     /// Read a key, until that succeeds.
     Read(K),
+    /// Call [`Watch::begin_list`] after a pause.
+    PauseBeforeList {
+        /// The first pause is as long as a replica may take to answer. A later one is random.
+        is_first: bool,
+    },
     /// List all keys with their values, and retry until the listing succeeds.
     List,
 }
@@ -53,12 +65,15 @@ pub enum WatchEffect<K> {
 /// A client's watch on keys `K`, which have states `S`.
 #[derive(Clone, Debug)]
 pub struct Watch<K, S> {
-    nodes: BTreeMap<NodeId, Option<Position>>,
+    polls: Polls,
     /// The state of each key at its last read, if known, and whether the key had a value.
     known: BTreeMap<K, (Option<S>, bool)>,
     /// Keys that are being read, and whether they have changed again meanwhile.
     reads: BTreeMap<K, bool>,
     list: Option<List<K>>,
+    /// Whether a listing must begin, after the one under way.
+    is_list_due: bool,
+    has_begun_list: bool,
 }
 
 /// A listing of the watched keys that is under way.
@@ -68,51 +83,61 @@ struct List<K> {
     read: BTreeSet<K>,
     /// The keys that the listing has found.
     found: BTreeSet<K>,
-    /// Whether the listing must be made again.
-    again: bool,
 }
 
 type Out<K> = Vec<WatchEffect<K>>;
 
-impl<K: Clone + Ord, S: PartialEq> Default for Watch<K, S> {
-    fn default() -> Self {
-        Self { nodes: BTreeMap::new(), known: BTreeMap::new(), reads: BTreeMap::new(), list: None }
-    }
-}
-
 impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
-    /// Resumes the watch of a session that has seen these keys. The flag says whether a key had a value then.
-    pub fn of(seen: impl IntoIterator<Item = (K, bool)>) -> Self {
-        Self { known: seen.into_iter().map(|(key, is_there)| (key, (None, is_there))).collect(), ..Self::default() }
+    /// Begins to ask the nodes that seem to be replicas. A resumed watch has `seen` some keys: the flag says whether a
+    /// key had a value then.
+    pub fn begin(
+        seen: impl IntoIterator<Item = (K, bool)>,
+        nodes: &BTreeSet<NodeId>,
+        options: Options,
+        out: &mut Out<K>,
+    ) -> Self {
+        let mut asks = Vec::new();
+        let polls = Polls::begin(nodes, options, &mut asks);
+        out.extend(asks.into_iter().map(WatchEffect::Ask));
+        let known = seen.into_iter().map(|(key, is_there)| (key, (None, is_there))).collect();
+        Self { polls, known, reads: BTreeMap::new(), list: None, is_list_due: false, has_begun_list: false }
     }
 
-    /// Sets the current members of the cluster, and asks each new member for news.
-    pub fn members(&mut self, members: &BTreeSet<NodeId>, out: &mut Out<K>) {
-        self.nodes.retain(|node, _| members.contains(node));
-        for node in members {
-            if !self.nodes.contains_key(node) {
-                self.nodes.insert(*node, None);
-                out.push(WatchEffect::Ask(*node, None));
-            }
-        }
+    /// See [`Polls::asks_all`].
+    pub fn asks_all(&self) -> bool {
+        self.polls.asks_all()
+    }
+
+    /// See [`Polls::ask_all`].
+    pub fn ask_all(&mut self, members: &BTreeSet<NodeId>, out: &mut Out<K>) {
+        let mut asks = Vec::new();
+        self.polls.ask_all(members, &mut asks);
+        out.extend(asks.into_iter().map(WatchEffect::Ask));
     }
 
     /// Handles a node's answer about which keys have changed.
-    pub fn heard(&mut self, node: NodeId, news: News<K>, out: &mut Out<K>) {
-        let Some(position) = self.nodes.get_mut(&node) else { return };
-        *position = Some(news.position);
-        if !news.is_all {
-            self.list(out);
-        }
-        for key in news.keys {
-            self.read(key, out);
-        }
-        out.push(WatchEffect::Ask(node, Some(news.position)));
+    pub fn heard(&mut self, node: NodeId, news: News<K>, replicas: Option<&Replicas>, out: &mut Out<K>) {
+        let mut asks = Vec::new();
+        let has_missed = self.polls.heard(node, &news, replicas, &mut asks);
+        news.keys.into_iter().for_each(|key| self.read(key, out));
+        self.after_poll(has_missed, asks, out);
     }
 
     /// A node has not answered, and some time has passed.
-    pub fn ask_again(&self, node: NodeId, out: &mut Out<K>) {
-        out.extend(self.nodes.get(&node).map(|position| WatchEffect::Ask(node, *position)));
+    pub fn failed(&mut self, node: NodeId, out: &mut Out<K>) {
+        let mut asks = Vec::new();
+        let has_missed = self.polls.failed(node, &mut asks);
+        self.after_poll(has_missed, asks, out);
+    }
+
+    fn after_poll(&mut self, has_missed: bool, asks: Vec<Ask>, out: &mut Out<K>) {
+        if has_missed {
+            self.list(out);
+        }
+        if !self.has_begun_list && self.polls.have_begun() {
+            self.begin_list(out);
+        }
+        out.extend(asks.into_iter().map(WatchEffect::Ask));
     }
 
     /// A key may show something else now.
@@ -137,12 +162,18 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
         self.known.insert(key, (Some(state), is_there)).is_some_and(|(_, was_there)| was_there)
     }
 
-    /// Starts a listing of all keys, because any key may have changed.
+    /// Asks for a listing of all keys, because any key may have changed.
     pub fn list(&mut self, out: &mut Out<K>) {
-        if let Some(list) = &mut self.list {
-            list.again = true;
-        } else {
-            self.list = Some(List { read: BTreeSet::new(), found: BTreeSet::new(), again: false });
+        if !std::mem::replace(&mut self.is_list_due, true) && self.list.is_none() {
+            out.push(WatchEffect::PauseBeforeList { is_first: !self.has_begun_list });
+        }
+    }
+
+    /// Ends the pause before a listing.
+    pub fn begin_list(&mut self, out: &mut Out<K>) {
+        if self.is_list_due && self.list.is_none() {
+            (self.is_list_due, self.has_begun_list) = (false, true);
+            self.list = Some(List { read: BTreeSet::new(), found: BTreeSet::new() });
             out.push(WatchEffect::List);
         }
     }
@@ -166,7 +197,7 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
 
     /// Handles the end of a listing. If the listing has failed, all keys are listed again.
     pub fn has_listed(&mut self, is_whole: bool, out: &mut Out<K>) {
-        let Some(List { found, again, .. }) = self.list.take() else { return };
+        let Some(List { found, .. }) = self.list.take() else { return };
         let missing: Vec<K> = self.known.keys().filter(|key| is_whole && !found.contains(key)).cloned().collect();
         for key in missing {
             // The watch need not remember for ever that a key is gone.
@@ -176,7 +207,7 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
                 self.known.remove(&key);
             }
         }
-        if again || !is_whole {
+        if std::mem::take(&mut self.is_list_due) || !is_whole {
             self.list(out);
         }
     }
@@ -188,7 +219,7 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
 
     /// Whether all that there was when the last list began has been read.
     pub fn is_up_to_date(&self) -> bool {
-        self.list.is_none() && self.reads.is_empty() && self.nodes.values().any(Option::is_some)
+        self.has_begun_list && !self.is_list_due && self.list.is_none() && self.reads.is_empty()
     }
 }
 
@@ -220,36 +251,48 @@ mod tests {
         (result, out)
     }
 
+    /// Begins a watch of a session, and returns the effects of the first answer of its only node.
+    fn begun(seen: &[(&'static str, bool)]) -> (Watch<&'static str, u32>, Out<&'static str>) {
+        let mut watch = Watch::begin(seen.iter().copied(), &[N1].into(), Options::default(), &mut Vec::new());
+        let ((), asked) = effects(|out| watch.heard(N1, news(0, &[], false), None, out));
+        (watch, asked)
+    }
+
     /// Returns a watch that has listed `a`, shown as 1, and waits for news.
     fn following() -> Watch<&'static str, u32> {
-        let mut watch = Watch::default();
-        let ((), asked) = effects(|out| watch.members(&BTreeSet::from([N1]), out));
-        assert_eq!(asked, [WatchEffect::Ask(N1, None)]);
-        let ((), asked) = effects(|out| watch.heard(N1, news(0, &[], false), out));
+        let (mut watch, asked) = begun(&[]);
         assert!(asked.contains(&WatchEffect::List) && !watch.is_up_to_date());
         assert_eq!(effects(|out| listed(&mut watch, &[("a", 1)], out)), (vec!["a"], vec![]));
         assert!(watch.is_up_to_date());
         watch
     }
 
+    #[test]
+    fn the_first_list_waits_for_the_first_answers_of_all_nodes() {
+        let mut watch = Watch::<_, u32>::begin([], &[N1, N2].into(), Options::default(), &mut Vec::new());
+        let ((), first) = effects(|out| watch.heard(N1, news(0, &[], false), None, out));
+        assert!(matches!(first[..], [WatchEffect::PauseBeforeList { is_first: true }, WatchEffect::Ask(_)]));
+        assert_eq!(effects(|out| watch.heard(N2, news(0, &[], false), None, out)).1[0], WatchEffect::List);
+        assert_eq!(effects(|out| (listed(&mut watch, &[], out), watch.begin_list(out))).1, [], "one list is enough");
+        assert!(watch.is_up_to_date());
+    }
+
     /// The list and the read once both reported the key: the same state twice, or the older state last.
     #[test]
     fn a_list_does_not_tell_a_key_that_is_being_read() {
-        let (mut watch, mut out) = (Watch::<u8, u8>::default(), Vec::new());
-        watch.list(&mut out);
-        watch.read(7, &mut out);
-        assert!(!watch.found(7, 2, &mut out));
+        let (mut watch, mut out) = begun(&[]);
+        watch.read("a", &mut out);
+        assert!(!watch.found("a", 2, &mut out));
         out.clear();
-        watch.has_read(7, 1, true, &mut out);
-        assert_eq!(out, [WatchEffect::Read(7)], "the list may have found a newer state");
+        watch.has_read("a", 1, true, &mut out);
+        assert_eq!(out, [WatchEffect::Read("a")], "the list may have found a newer state");
     }
 
     #[test]
     fn a_key_that_has_changed_is_read_and_again_if_it_has_changed_meanwhile() {
         let mut watch = following();
-        let ((), asked) = effects(|out| watch.heard(N1, news(2, &["a", "a"], true), out));
-        let on = WatchEffect::Ask(N1, Some(Position { run: 1, changes: 2 }));
-        assert_eq!(asked, [WatchEffect::Read("a"), on], "one read at a time");
+        let ((), asked) = effects(|out| watch.heard(N1, news(2, &["a", "a"], true), None, out));
+        assert!(matches!(asked[..], [WatchEffect::Read("a"), WatchEffect::Ask(_)]), "one read at a time");
         assert_eq!(effects(|out| watch.has_read("a", 2, true, out)).1, [WatchEffect::Read("a")]);
         assert_eq!(effects(|out| watch.has_read("a", 2, true, out)).1, []);
     }
@@ -258,23 +301,26 @@ mod tests {
     #[test]
     fn all_keys_are_listed_once_somebody_does_not_know_all_changes() {
         let mut watch = following();
-        assert_eq!(effects(|out| watch.members(&BTreeSet::from([N1, N2]), out)).1, [WatchEffect::Ask(N2, None)]);
-        let ((), first) = effects(|out| watch.heard(N2, news(0, &[], false), out));
-        assert_eq!(first[0], WatchEffect::List);
+        let pause = WatchEffect::PauseBeforeList { is_first: false };
+        assert_eq!(effects(|out| watch.ask_all(&[N1, N2].into(), out)).1.len(), 1);
+        assert_eq!(effects(|out| watch.heard(N2, news(0, &[], false), None, out)).1[0], pause);
+        assert_eq!(effects(|out| watch.begin_list(out)).1, [WatchEffect::List]);
         // Another incomplete answer arrives while the listing is under way: the listing may have begun too early.
-        assert_eq!(effects(|out| watch.heard(N1, news(0, &["b"], false), out)).1.len(), 2);
+        assert_eq!(effects(|out| watch.heard(N1, news(0, &["b"], false), None, out)).1.len(), 2);
         assert_eq!(effects(|out| watch.has_read("b", 5, true, out)).1, []);
         let (new, again) = effects(|out| listed(&mut watch, &[("b", 4), ("c", 1)], out));
         assert_eq!(new, ["c"]);
         assert_eq!(
             again,
-            [WatchEffect::Read("b"), WatchEffect::Read("a"), WatchEffect::List],
+            [WatchEffect::Read("b"), WatchEffect::Read("a"), pause.clone()],
             "a is gone, b was read later"
         );
         for (key, is_there) in [("a", false), ("b", true)] {
             assert_eq!(effects(|out| watch.has_read(key, 5, is_there, out)).1, []);
         }
-        assert_eq!(effects(|out| watch.has_listed(false, out)).1, [WatchEffect::List], "it has failed");
+        effects(|out| watch.begin_list(out));
+        assert_eq!(effects(|out| watch.has_listed(false, out)).1, [pause], "it has failed");
+        effects(|out| watch.begin_list(out));
         let all = [("b", 5), ("c", 1)];
         assert_eq!(effects(|out| listed(&mut watch, &all, out)), (vec![], vec![]), "all of it is known");
         assert!(watch.is_up_to_date() && !watch.known.contains_key("a"));
@@ -283,19 +329,8 @@ mod tests {
     /// A resumed watch does not know which states its program has seen.
     #[test]
     fn who_goes_on_with_a_session_reads_all_that_it_has_seen() {
-        let mut watch = Watch::<_, u32>::of([("a", true), ("b", true), ("gone", false)]);
-        effects(|out| watch.members(&BTreeSet::from([N1]), out));
-        effects(|out| watch.heard(N1, news(0, &[], false), out));
+        let (mut watch, _) = begun(&[("a", true), ("b", true), ("gone", false)]);
         let (new, reads) = effects(|out| listed(&mut watch, &[("b", 1), ("c", 1)], out));
         assert_eq!((new, reads), (vec!["c"], vec![WatchEffect::Read("b"), WatchEffect::Read("a")]));
-    }
-
-    #[test]
-    fn a_member_that_has_left_is_asked_no_more() {
-        let mut watch = following();
-        assert_eq!(effects(|out| watch.members(&BTreeSet::from([N2]), out)).1, [WatchEffect::Ask(N2, None)]);
-        assert_eq!(effects(|out| watch.heard(N1, news(9, &["a"], true), out)).1, []);
-        assert_eq!(effects(|out| watch.ask_again(N1, out)).1, []);
-        assert_eq!(effects(|out| watch.ask_again(N2, out)).1, [WatchEffect::Ask(N2, None)]);
     }
 }

@@ -148,9 +148,16 @@ fn has_local_majorities(
         || options.has(Defect::FinishIgnoresRegions)
 }
 
-/// Most groups of the same buckets that move at a time. Until its move is over, a group's operations need a
+/// Most large groups of the same buckets that move at a time. Until its move is over, a group's operations need a
 /// majority twice.
 pub const MOVING_MAX: usize = 32;
+
+/// Returns how many groups of `bytes` bytes move at a time: [`MOVING_MAX`], or as many as one node copies in a second.
+/// Each step takes a layout, which goes to every member whole, so small groups move in few steps.
+#[must_use]
+pub fn moving_max(layout: &Layout, bytes: u64) -> usize {
+    usize::try_from(layout.copied_in_a_second() / bytes.max(1)).unwrap_or(usize::MAX).max(MOVING_MAX)
+}
 
 /// A smaller record counts as this many bytes toward [`Layout::move_rate`]: it costs processor time all the same.
 pub const RECORD_BYTES_MIN: u64 = 512;
@@ -197,11 +204,11 @@ impl Rebalancer {
         is_up: impl Fn(NodeId) -> bool,
         options: Options,
     ) -> Option<Layout> {
-        self.next_among(layout, aim, is_used, (is_up, |_| true), options)
+        self.next_among(layout, aim, is_used, (is_up, |_| true), |_| MOVING_MAX, options)
     }
 
     /// Returns the next layout of the rebalancing, in which only the nodes for which `may_take` holds become new
-    /// replicas.
+    /// replicas. `moving_max` says how many groups of some buckets may move at a time.
     #[must_use]
     pub fn next_among<'a>(
         &self,
@@ -209,6 +216,7 @@ impl Rebalancer {
         aim: impl Fn(Group) -> Option<&'a PreferenceList>,
         is_used: impl Fn(Group) -> bool,
         (is_up, may_take): (impl Fn(NodeId) -> bool, impl Fn(NodeId) -> bool),
+        moving_max: impl Fn(Buckets) -> usize,
         options: Options,
     ) -> Option<Layout> {
         let is_lost = |node| layout.members().get(&node).is_some_and(|site| site.membership == Membership::Lost);
@@ -253,7 +261,10 @@ impl Rebalancer {
                 let to = aim(group).filter(can_take);
                 let moves_in_steps = group != Group::OF_LAYOUT || !options.has(Defect::RegisterMovedAtOnce);
                 let begin = if moves_in_steps { Layout::begin } else { Layout::place };
-                if !layout.is_paused() && *moving < MOVING_MAX && to.is_some_and(|to| begin(next, group, to)) {
+                if !layout.is_paused()
+                    && *moving < moving_max(group.buckets)
+                    && to.is_some_and(|to| begin(next, group, to))
+                {
                     *moving += 1;
                     has_changed = true;
                 }

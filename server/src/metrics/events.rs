@@ -54,6 +54,7 @@ impl Observer for TokioEnv {
             Event::Siblings(level) => metrics.conflict(level),
             Event::Bounded(how) => _ = metrics.bounded_reads.get_or_create(&[("answer", how.name())]).inc(),
             Event::Scanned(level, keys) => metrics.scanned(level, keys),
+            Event::RangeRead(records) => _ = metrics.records_scanned.inc_by(records as u64),
             Event::Collection(bytes) => metrics.collection_left(bytes),
             Event::Minted(.., minted) => metrics.collection_left(minted.collection_bytes),
             Event::Served(key, request, _, ReplicaReply::Refused(Refusal::BallotUsedTwice)) => {

@@ -19,6 +19,7 @@ fn need(request: &Call) -> Need<'_> {
         Call::Scan { request } | Call::ScanTo { request, .. } => Need::read(request.bucket, &request.range.prefix),
         Call::Copy { bucket, key } => Need::read(*bucket, key),
         Call::News { request } => Need::follow(&request.followed),
+        Call::Follow { request } => Need::follow(&request.followed),
         Call::Write { request } => Need::write(request),
         Call::Change { request } => Need::change(request),
         Call::Outcome { request } => Need::outcome(request),
@@ -54,7 +55,11 @@ impl KvService {
             Ok(payers) => payers,
             Err(reason) => return refusal(&request, self.refused(reason).await),
         };
-        let followed = if let Call::News { request } = &request { Some(request.followed.clone()) } else { None };
+        let followed = match &request {
+            Call::News { request } => Some(request.followed.clone()),
+            Call::Follow { request } => Some(request.followed.clone()),
+            _ => None,
+        };
         let answer = self.serve_call(request).await?;
         let leaving = match (&followed, &answer) {
             (Some(followed), _) => Leaving::News(followed),
@@ -111,6 +116,7 @@ fn withheld(answer: Response) -> fn(Failure) -> Response {
         Response::Query(_) => |failure| Response::Query(Err(failure)),
         Response::Copy(_) => |failure| Response::Copy(Err(failure)),
         Response::News(_) => |failure| Response::News(Err(failure)),
+        Response::Follow(_) => |failure| Response::Follow(Err(failure)),
         _ => |failure| Response::Read(Err(failure)),
     }
 }
@@ -134,6 +140,7 @@ fn refusal(request: &Call, reason: Reason) -> Answer {
         Call::ScanTo { .. } => Response::ScanTo(Err(failure)),
         Call::Activity {} => Response::Activity(Err(failure)),
         Call::News { .. } => Response::News(Err(failure)),
+        Call::Follow { .. } => Response::Follow(Err(failure)),
         Call::Copy { .. } => Response::Copy(Err(failure)),
         Call::Usage {} => Response::Usage(Err(failure)),
         Call::Audit {} => Response::Audit(Err(failure)),

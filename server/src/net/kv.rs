@@ -20,6 +20,7 @@ use quorate_protocol::api::range::RangeEnd;
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::client::watch::News;
+use quorate_protocol::client::watch::polls::Replicas;
 use quorate_protocol::membership::generation::Generation;
 use quorate_protocol::membership::layout::{Group, Layout, Regions, View};
 use quorate_protocol::membership::protocol_version::Versions;
@@ -30,7 +31,7 @@ use quorate_protocol::{BucketId, ProtocolVersion};
 use quorate_ring::NodeId;
 use quorate_rpc::activity::Activity;
 use quorate_rpc::kv::{
-    Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, Diagnostics, KeyValue,
+    Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, Diagnostics, FollowRequest, KeyValue,
     KeyValueRequest, KeyValueResponse, LayoutReply, LayoutRequest, LinkReport, MoveProgress, NewsRequest, NotChanged,
     OutcomeReply, OutcomeRequest, PartitionStatus, QueryReply, QueryRequest, ReadReply, ReadRequest, ScanReply,
     ScanRequest, ScopedDoors, SettleRequest, Sibling, Status, TimeBounds, Topology, WriteReply, WriteRequest, Writes,
@@ -237,8 +238,11 @@ impl KeyValue for KvService {
     }
 
     async fn news(self, _: Context, request: NewsRequest) -> Result<News<Bytes>, Failure> {
-        self.serving()?;
-        Box::pin(news(&self.server, request)).await
+        Box::pin(until_stopped(&self.server, service::watch(self.serving()?, request))).await
+    }
+
+    async fn follow(self, _: Context, request: FollowRequest) -> Result<(News<Bytes>, Replicas), Failure> {
+        Box::pin(until_stopped(&self.server, service::follow(self.serving()?, request))).await
     }
 
     async fn copy(self, _: Context, bucket: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure> {
@@ -359,9 +363,8 @@ fn bounded(reply @ ReadReply { staleness, .. }: ReadReply) -> (ReadReply, Option
 }
 
 /// Serves a watch, until the node stops.
-async fn news(server: &Server, request: NewsRequest) -> Result<News<Bytes>, Failure> {
-    let news = server.stopping.run_until_cancelled(service::watch(&server.node, request)).await;
-    news.unwrap_or_else(|| Err(Reason::ShuttingDown.into()))
+async fn until_stopped<T>(server: &Server, watch: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    server.stopping.run_until_cancelled(watch).await.unwrap_or_else(|| Err(Reason::ShuttingDown.into()))
 }
 
 /// Commits a transaction in a task of its own, which goes on if the client leaves.

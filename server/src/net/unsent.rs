@@ -91,7 +91,7 @@ impl Weighed for KeyValueResponse {
             Self::Snapshot(answer) => answer.as_ref().map_or(0, |reply| reply.bytes()),
             Self::Metrics(text) => text.len(),
             Self::Diagnostics(answer) => answer.iter().flat_map(|it| &it.log).map(String::len).sum(),
-            Self::News(Ok(news)) => news.keys.iter().map(Bytes::len).sum(),
+            Self::News(Ok(news)) | Self::Follow(Ok((news, _))) => news.keys.iter().map(Bytes::len).sum(),
             Self::Copy(Ok(siblings)) => siblings.iter().map(|sibling| sibling.value.len()).sum(),
             Self::Audit(Ok(acts)) => acts.iter().map(|act| SMALL_BYTES + act.what.len()).sum(),
             Self::Read(Err(_))
@@ -102,6 +102,7 @@ impl Weighed for KeyValueResponse {
             | Self::Doors(_)
             | Self::Versions(_)
             | Self::News(Err(_))
+            | Self::Follow(Err(_))
             | Self::Scan(Err(_))
             | Self::ScanTo(Err(_))
             | Self::Traced(())
@@ -142,6 +143,7 @@ impl Weighed for KeyValueResponse {
             Self::View(view) => *view = None,
             Self::Partitions(partitions) => partitions.clear(),
             Self::News(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
+            Self::Follow(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Write(answer) => WriteReply::shed(answer),
             Self::Change(answer) => ChangeReply::shed(answer),
             Self::Commit(answer) => CommitReply::shed(answer),

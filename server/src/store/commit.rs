@@ -271,7 +271,7 @@ pub(super) fn write(shared @ Shared { database, .. }: &Shared, batch: &Batch) ->
 
 fn write_once(shared @ Shared { database, .. }: &Shared, batch: &Batch) -> Result<(), WriteError> {
     let engine = &*database.open()?;
-    if batch.writes.iter().any(|(_, write)| matches!(write.change, Change::FillIndex)) {
+    if batch.writes.iter().any(|(_, write)| matches!(write.change, Change::FillIndex(_))) {
         database.create_index(engine)?;
     }
     if batch.writes.iter().any(|(_, write)| write.change.pages().is_some()) {
@@ -328,8 +328,8 @@ fn with_writes(shared: &Shared, engine: &Engine, writes: &[&Entry], mut changes:
             }),
             // These changes are carried out before or after this step.
             Change::FilesGone { .. } | Change::Reopen | Change::Rewrite(_) | Change::Pages { .. } => {}
-            Change::Tree(_) | Change::Checkpoint(_) | Change::FillIndex | Change::ClearIndex => {}
-            Change::Log { .. } | Change::Logged(_) | Change::Traces(_) => {}
+            Change::Tree(_) | Change::Checkpoint(_) | Change::FillIndex(_) | Change::ClearIndex => {}
+            Change::Log { .. } | Change::Logged(_) | Change::Traces(_) | Change::SweepNames(_) => {}
             Change::Node { .. }
             | Change::Peer { .. }
             | Change::Layout { .. }
@@ -387,7 +387,8 @@ fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
         | Change::Traces(_)
         | Change::Tree(_)
         | Change::Checkpoint(_)
-        | Change::FillIndex
+        | Change::FillIndex(_)
+        | Change::SweepNames(_)
         | Change::ClearIndex
         | Change::Scrub { .. }
         | Change::Copy { .. }

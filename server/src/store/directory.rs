@@ -262,7 +262,7 @@ fn create(directory: &Path, expected: &Expected, options: &StoreOptions) -> Resu
     record.store_with(first, &engine).map_err(|error| engine_failed(directory, error))?;
     let version = first.map(Layout::version).unwrap_or_default();
     if version >= ProtocolVersion::V19 {
-        index::create_empty(&engine, options).map_err(|error| engine_failed(directory, error))?;
+        index::create_empty(&engine, options, version).map_err(|error| engine_failed(directory, error))?;
     }
     drop(engine);
     let mut identity = Identity { version, cluster, node, nonce, place: None };

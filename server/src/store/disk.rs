@@ -11,7 +11,7 @@ use quorate_anti_entropy::{Difference, Found, Hint, HintLoad, MerkleTrees};
 use quorate_node::env::{Disk, History, NotCached, Page, PageWrite, Tables, Walk, Write};
 use quorate_node::message::RangeRequest;
 use quorate_node::replica::write_queue::WriteSeq;
-use quorate_node::service::scan::page::HeldPage;
+use quorate_node::service::scan::held::HeldPage;
 use quorate_node::snapshot::message::{DiskAnswer, DiskCall};
 use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::membership::incarnation::Position;

@@ -532,10 +532,11 @@ impl Engine {
         walk
     }
 
-    /// Iterates over records as one of many concurrent iterators, which share blocks through the cache. Otherwise each
+    /// Iterates over a table as one of many concurrent iterators, which share blocks through the cache. Otherwise each
     /// iterator would decompress the block with the next record itself, and that block may hold megabytes.
-    pub(super) fn records_sharing_blocks(
+    pub(super) fn sharing_blocks(
         &self,
+        table: &Table<'_>,
         from: &[u8],
         until: Option<Vec<u8>>,
         order: Order,
@@ -543,7 +544,7 @@ impl Engine {
         let mut reads = bounded(until);
         reads.fill_cache(true);
         reads.set_iterate_lower_bound(from);
-        let mut walk = self.db.raw_iterator_opt(reads);
+        let mut walk = self.db.raw_iterator_cf_opt(table, reads);
         if order == Order::Ascending {
             walk.seek(from)
         } else {

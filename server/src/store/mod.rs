@@ -78,7 +78,7 @@ pub use quorate_node::env::{Page, PageLimit, Walk};
 use quorate_node::replica::records::{Keeping, Records, Rest};
 use quorate_node::replica::storage::{Access, Loaded, Storage};
 use quorate_node::replica::write_queue::WriteSeq;
-use quorate_node::service::scan::page::HeldPage;
+use quorate_node::service::scan::held::HeldPage;
 use quorate_protocol::membership::identity::Directory;
 use quorate_protocol::membership::incarnation::{Asked, Incarnations, Position, Sighting};
 use quorate_protocol::membership::layout::Layout;
@@ -177,6 +177,8 @@ pub(crate) struct Shared {
     hints: hints::Hints,
     /// The format of the directory has an index.
     wants_index: AtomicBool,
+    /// The format of the directory has the name index too.
+    wants_names: AtomicBool,
     rules: Options,
     commit_threads: usize,
     tally: commit::Tally,
@@ -186,6 +188,14 @@ pub(crate) struct Shared {
     position: AtomicU64,
     /// How long records took from the queue until they were durable.
     durations: Histogram,
+}
+
+impl Shared {
+    /// Begins to keep the indexes that a directory of this version has.
+    fn set_version(&self, version: ProtocolVersion) {
+        self.wants_index.store(version >= ProtocolVersion::V19, Ordering::Relaxed);
+        self.wants_names.store(version >= ProtocolVersion::V21, Ordering::Relaxed);
+    }
 }
 
 impl Store {
@@ -240,7 +250,7 @@ impl Store {
         let path = Some(directory::database_path(directory));
         let (mut store, mut opened) = Self::load(directory, path, engine, &last, options)?;
         opened.standing = opened.last.directory(is_moved);
-        store.shared.wants_index.store(identity.version >= ProtocolVersion::V19, Ordering::Relaxed);
+        store.shared.set_version(identity.version);
         store.identity = Some(Mutex::new(identity));
         store._lock = Some(lock);
         Ok((store, opened))
@@ -256,6 +266,7 @@ impl Store {
         let (engine, last) = disk.open(options).map_err(|error| directory::engine_failed(directory, error))?;
         let (mut store, opened) = Self::load(directory, None, engine, &last, options)?;
         store.commits_in_place = true;
+        store.shared.set_version(store.version());
         store.shared.reserve.simulated.get_or_init(|| Arc::clone(&disk.is_full));
         store.shared.database.begin_compactions();
         *store.committer.lock() = Some(Committer::Callers);
@@ -316,6 +327,7 @@ impl Store {
             nonce: last.nonce,
             hints,
             wants_index: AtomicBool::new(false),
+            wants_names: AtomicBool::new(false),
             rules: options.rules,
             commit_threads: options.commit_threads(),
             tally: commit::Tally::default(),
@@ -456,7 +468,7 @@ impl Store {
         let Some(mut identity) = self.identity.as_ref().map(Mutex::lock) else { return Ok(()) };
         let marked = identity::Identity { version: version.max(identity.version), ..identity.clone() };
         marked.write(&self.directory)?;
-        self.shared.wants_index.store(marked.version >= ProtocolVersion::V19, Ordering::Relaxed);
+        self.shared.set_version(marked.version);
         *identity = marked;
         Ok(())
     }
@@ -552,7 +564,7 @@ impl Store {
         request: &RangeRequest,
         now_ms: u64,
     ) -> Result<HeldPage, StoreError> {
-        range::range(&self.shared.database, partitions, request, now_ms)
+        range::range(&self.shared, partitions, request, now_ms)
     }
 
     /// Keys and records of a bucket's part in a partition, one page. Durable state only; runs as long as the page is

@@ -2,6 +2,7 @@
 
 pub(crate) mod encoding;
 pub(crate) mod fetch;
+pub(crate) mod names;
 pub(crate) mod pages;
 pub(crate) mod range;
 pub(crate) mod scan;

@@ -56,7 +56,15 @@ async fn a_new_node_serves_no_client_and_is_no_replica() {
     assert_eq!(super::serve_one(&n1.server, &call, false).await, refused);
     assert_eq!(super::serve_one(&n1.server, &call, true).await, refused, "nor does it take hints");
     let epoch = RingEpoch(1);
-    let request = RangeRequest { epoch, bucket, partitions: vec![partition], range, with_values: false, keys_max: 1 };
+    let request = RangeRequest {
+        epoch,
+        bucket,
+        partitions: vec![partition],
+        range,
+        with_values: false,
+        keys_max: 1,
+        bytes_max: None,
+    };
     assert_eq!(quorate_node::service::scan::held(&n1.server.node, request).await, Err(Refusal::NotVouched));
     let status = n1.client().await.status(envelope()).await.expect("it says how it is all the same");
     assert_eq!(status.refusal, Some(Refusal::NotVouched));

@@ -11,8 +11,15 @@ use super::{KeyValueRequest, KeyValueResponse, bucket, failure, key, line, read}
 
 pub(super) fn messages(lines: &mut String) {
     let (epoch, range) = (RingEpoch(7), Range::default());
-    let request =
-        RangeRequest { epoch, bucket: BucketId(1), partitions: vec![], range, with_values: true, keys_max: 9 };
+    let request = RangeRequest {
+        epoch,
+        bucket: BucketId(1),
+        partitions: vec![],
+        range,
+        with_values: true,
+        keys_max: 9,
+        bytes_max: None,
+    };
     line(
         lines,
         "range to",

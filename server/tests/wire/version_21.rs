@@ -1,17 +1,22 @@
 //! What version 21 adds: fences in transactions, functions with an expiry, witnesses of the feed, and traces.
 
-use quorate_node::message::{TaskRequest, TaskResponse};
+use quorate_node::message::{RangeRequest, TaskRequest, TaskResponse};
+use quorate_node::service::bounded::BoundedRead;
 use quorate_node::service::feed::replica::ChangesRequest;
 use quorate_protocol::api::feed::{FeedRequest, Freshness, Progress};
+use quorate_protocol::api::range::{Followed, Range, RangeEnd};
+use quorate_protocol::api::staleness::Staleness;
+use quorate_protocol::client::watch;
+use quorate_protocol::client::watch::polls::{Replicas, Since};
 use quorate_protocol::membership::incarnation::{IncarnationId, Position, Sighting};
 use quorate_protocol::membership::layout::{Contact, DiskState, Group, LayoutChange, View};
 use quorate_protocol::paxos::{Change, Function};
 use quorate_protocol::quorum::announce::Recalled;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::transaction::votes::{Stage, Update};
-use quorate_protocol::{Body, BucketId, ProtocolVersion, Siblings};
-use quorate_ring::{NodeId, PartitionId};
-use quorate_rpc::kv::{Diagnostics, KeyValueResponse, LinkReport};
+use quorate_protocol::{Body, BucketId, ProtocolVersion, ScopedLevel, Siblings};
+use quorate_ring::{NodeId, PartitionId, RingEpoch};
+use quorate_rpc::kv::{Diagnostics, FollowRequest, KeyValueResponse, LinkReport};
 
 use super::{KeyValueRequest, compare, key, layout, line, token};
 
@@ -75,4 +80,30 @@ fn messages(lines: &mut String) {
     line(lines, "diagnostics", &KeyValueResponse::Diagnostics(Ok(diagnostics)));
     line(lines, "token that expires", &quorate_protocol::admission::users::token::stored("t", Some(300)));
     line(lines, "read of a session", &ReplicaRequest::SessionRead { seen: [super::dot()].into_iter().collect() });
+    large_clusters(lines);
+}
+
+fn large_clusters(lines: &mut String) {
+    let (epoch, bucket, range) = (RingEpoch(300), BucketId(1), Range::default());
+    let request =
+        RangeRequest { epoch, bucket, partitions: vec![], range, with_values: true, keys_max: 9, bytes_max: None };
+    line(lines, "range share", &TaskRequest::RangeShare(300, RangeEnd::default(), request.into()));
+    let bound = "within:2s".parse::<ScopedLevel>().ok().and_then(|level| level.scope().bound()).expect("a bound");
+    let read = BoundedRead { bucket, key: key(), bound, seen: None };
+    line(lines, "read within", &TaskRequest::ReadWithin(read.into()));
+    let within = TaskResponse::ReadWithin(Staleness::Local { behind_micros: 300 }, Some(Siblings::empty()));
+    line(lines, "read within reply", &within);
+    let (prefix, partitions) = (key(), Vec::new());
+    let quiet = ChangesRequest { keyspace: bucket, feed: 7, prefix, from_now: false, keys_max: 9, partitions };
+    line(lines, "quiet", &TaskRequest::Quiet(quiet.into()));
+    line(lines, "quiet reply", &TaskResponse::Quiet(vec![PartitionId(300)]));
+    let (followed, position) =
+        (Followed { bucket, name: key(), is_key: true }, watch::Position { run: 3, changes: 300 });
+    for (name, since) in [("now", Since::Now), ("as a replica", Since::Replica), ("on", Since::Position(position))] {
+        let request = FollowRequest { followed: followed.clone(), since, epoch, micros_left: 5 };
+        line(lines, &format!("follow {name}"), &KeyValueRequest::Follow { request });
+    }
+    let replicas = Replicas { epoch, nodes: vec![NodeId(2)], same_until: RingEpoch(7) };
+    let news = watch::News { position, keys: vec![key()], is_all: true };
+    line(lines, "follow reply", &KeyValueResponse::Follow(Ok((news, replicas))));
 }

@@ -10,7 +10,7 @@ use quorate_anti_entropy::{Found, Hint, HintLoad};
 use quorate_node::env::{Clock, Disk, NotCached, Page, Tables, Walk};
 use quorate_node::message::RangeRequest;
 use quorate_node::replica::write_queue::WriteSeq;
-use quorate_node::service::scan::page::{Fill, HeldKey, HeldPage};
+use quorate_node::service::scan::held::{Fill, HeldKey, HeldPage};
 use quorate_node::snapshot::message::{DiskAnswer, DiskCall};
 use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::membership::incarnation::Position;
@@ -114,7 +114,7 @@ impl Disk for Handle {
                 let held = HeldKey::new(key.partition(), name, record.clone(), request.with_values, now_ms);
                 // Deleted keys end a page too: a run has too few keys to reach the real limit on deleted keys.
                 let goes_on =
-                    page.push(held, &mut fill, request.keys_max) && page.keys.len() < request.keys_max as usize;
+                    page.push(held, &mut fill, request.limit()) && page.keys.len() < request.keys_max as usize;
                 if !goes_on && !records.is_empty() {
                     return page.cut();
                 }

@@ -178,7 +178,11 @@ fn timing(options: &Options) -> Timing {
         heartbeat_every: HEARTBEAT_MICROS,
         heartbeat_timeout: super::SILENT_MICROS,
         copy_for: if options.node.is_large { [10_000, HEARTBEAT_MICROS][options.seed as usize % 2] } else { 0 },
-        few_peers: if options.node.is_large && options.has_moves { 3 } else { usize::MAX },
+        few_peers: if options.node.is_large && (options.has_moves || options.traffic.has_feed()) {
+            3
+        } else {
+            usize::MAX
+        },
         purged_parts_max: if options.node.is_large { 3 } else { usize::MAX },
         handoff: HandoffOptions {
             batch_max: options.node.hint_batch_max,

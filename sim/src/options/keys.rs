@@ -33,7 +33,7 @@ pub enum Traffic {
     /// Keys with linearizable operations, which carry versions of the first key as fencing tokens; the keys' replicas
     /// change. In some runs transactions carry those tokens.
     Lock,
-    /// Keys of every kind whose replicas change, while a client watches all keys.
+    /// Keys of every kind whose replicas change, while a client watches all keys, or one.
     Watch,
     /// Keys that are read and changed together, and by themselves.
     Transactions,
@@ -190,7 +190,7 @@ impl Traffic {
         if (Defect::FenceIgnored..=Defect::TransactionFenceForgotten).contains(&bug) {
             return Some(Self::Lock);
         }
-        if matches!(bug, Defect::ChangeToldEarly | Defect::ChangeBetweenForgotten) {
+        if (Defect::ChangeToldEarly..=Defect::NewReplicaNotAnnounced).contains(&bug) {
             return Some(Self::Watch);
         }
         if (Defect::ReadKeyNotHeld..=Defect::SnapshotReadOnce).contains(&bug) {

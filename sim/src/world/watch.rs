@@ -1,8 +1,9 @@
-//! A client that watches all keys. In the end the client must have been told what each key holds.
+//! A client that watches all keys, or one. In the end the client must have been told what each key holds.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use quorate_protocol::client::watch::polls::Ask;
 use quorate_protocol::client::watch::{News, Watch, WatchEffect};
 use quorate_protocol::{Level, Siblings};
 use quorate_ring::NodeId;
@@ -23,10 +24,14 @@ const RETRY_MICROS: u64 = 100_000;
 /// lost request and its answer can take.
 const LAST_NEWS_MICROS: u64 = 3 * PATIENCE_MICROS;
 
-/// The client that follows all keys.
+const BEGUN: &str = "only a client that has begun to follow keys has events";
+
+/// The client that follows keys.
 #[derive(Debug, Default)]
 pub(super) struct Follower {
-    machine: Watch<Key, Vec<Bytes>>,
+    machine: Option<Watch<Key, Vec<Bytes>>>,
+    /// The one key that it follows, unless it follows all.
+    key: Option<Key>,
     level: Option<Level>,
     /// The outstanding request to each node.
     asked: BTreeMap<NodeId, u64>,
@@ -44,26 +49,35 @@ impl World {
         self.options.clients + 2
     }
 
-    /// Begins to follow all keys.
+    /// Begins to follow keys. The client may ask every node, as those of earlier releases do.
     pub(crate) fn follow(&mut self) {
-        let level = self.options.random_of("follower", 0).pick(&[Level::One, Level::Quorum, Level::Linearizable]);
-        self.follower = Follower { level: Some(level), ..Follower::default() };
+        let mut random = self.options.random_of("follower", 0);
+        let level = random.pick(&[Level::One, Level::Quorum, Level::Linearizable]);
+        let key = Some(random.pick(&Vec::from_iter(Key::of_clients(&self.options)))).filter(|_| random.chance(400));
+        let (members, mut effects) = (BTreeSet::from_iter(self.nodes.keys().copied()), Vec::new());
+        let asks_all = random.chance(200);
+        let first = if asks_all { BTreeSet::new() } else { members.clone() };
+        let machine = Some(Watch::begin([], &first, self.options.core, &mut effects));
+        self.follower = Follower { machine, key, level: Some(level), ..Follower::default() };
         let follower = self.follower();
         self.clients.get_mut(&follower).expect("clients stay").keep_session();
-        let members: BTreeSet<NodeId> = self.nodes.keys().copied().collect();
-        self.follow_on(|machine, out| machine.members(&members, out));
+        self.follow_on(|machine, out| if asks_all { machine.ask_all(&members, out) } else { *out = effects });
+    }
+
+    fn followed(&self) -> Vec<Key> {
+        Key::of_clients(&self.options).filter(|key| self.follower.key.is_none_or(|only| only == *key)).collect()
     }
 
     fn follow_on(&mut self, act: impl FnOnce(&mut Watch<Key, Vec<Bytes>>, &mut Vec<WatchEffect<Key>>)) {
         let mut effects = Vec::new();
-        act(&mut self.follower.machine, &mut effects);
+        act(self.follower.machine.as_mut().expect(BEGUN), &mut effects);
         while let Some(effect) = effects.pop() {
             match effect {
-                WatchEffect::Ask(node, since) => {
+                WatchEffect::Ask(ask @ Ask { node, .. }) => {
                     self.follower.questions += 1;
                     let question = self.follower.questions;
                     self.follower.asked.insert(node, question);
-                    let payload = Payload::Watching(Watching::Ask(question, since));
+                    let payload = Payload::Watching(Watching::Ask(question, ask, self.follower.key));
                     let (from, to) = (Address::Client(self.follower()), Address::Node(node));
                     self.schedule(self.now.after(PATIENCE_MICROS), Event::Follow { node, question });
                     self.post(Message { from, to, sender: None, payload });
@@ -72,31 +86,38 @@ impl World {
                     self.follower.to_read.push_back(key);
                     self.read_followed();
                 }
+                WatchEffect::PauseBeforeList { .. } => self.schedule(self.now.after(RETRY_MICROS), Event::ListFollowed),
                 WatchEffect::List => {
-                    let machine = &mut self.follower.machine;
+                    let (keys, machine) = (self.followed(), self.follower.machine.as_mut().expect(BEGUN));
                     machine.has_listed(true, &mut effects);
-                    Key::of_clients(&self.options).for_each(|key| machine.read(key, &mut effects));
+                    keys.into_iter().for_each(|key| machine.read(key, &mut effects));
                 }
             }
         }
     }
 
+    /// The pause before a list is over.
+    pub(super) fn list_followed(&mut self) {
+        self.follow_on(Watch::begin_list);
+    }
+
     /// A node has not answered for long.
     pub(super) fn ask_for_news_again(&mut self, node: NodeId, question: u64) {
         if self.follower.asked.get(&node) == Some(&question) {
-            self.follow_on(|machine, out| machine.ask_again(node, out));
+            self.follower.asked.remove(&node);
+            self.follow_on(|machine, out| machine.failed(node, out));
         }
     }
 
     pub(super) fn hear_news(&mut self, from: Address, said: Watching) {
-        let (Address::Node(node), Watching::News(question, news)) = (from, said) else { return };
+        let (Address::Node(node), Watching::News(question, news, replicas)) = (from, said) else { return };
         if self.follower.asked.get(&node) != Some(&question) {
             return;
         }
         self.follower.asked.remove(&node);
         let News { position, keys, is_all } = news;
         let news = News { position, keys: keys.iter().map(|key| Key::named(key)).collect(), is_all };
-        self.follow_on(|machine, out| machine.heard(node, news, out));
+        self.follow_on(|machine, out| machine.heard(node, news, replicas.as_ref(), out));
     }
 
     /// Reads the next key that has changed.
@@ -132,7 +153,8 @@ impl World {
         self.follower.is_over = true;
         self.run_until(self.now.after(LAST_NEWS_MICROS));
         let away = self.away();
-        let missed = keys.iter().filter_map(|key| {
+        let followed = self.followed();
+        let missed = keys.iter().filter(|key| followed.contains(key)).filter_map(|key| {
             let homes = self.placed(*key).homes.clone();
             let held =
                 homes.iter().filter(|home| !away.contains(home)).map(|home| self.nodes[&home].view(*key).eventual);

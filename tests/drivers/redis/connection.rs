@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::Tally;
 use crate::network::Simulated;
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     stream: Stream,
     input: Vec<u8>,
     tally: Tally,
@@ -19,7 +19,7 @@ pub(super) struct Connection {
 
 /// What a client knows of a command.
 #[derive(Debug, PartialEq)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     Answered(Value),
     NotApplied,
     Unknown,
@@ -27,7 +27,7 @@ pub(super) enum Outcome {
 
 impl Connection {
     /// Waits until the node is up.
-    pub(super) async fn open(node: NodeId, tally: &Tally) -> Self {
+    pub(crate) async fn open(node: NodeId, tally: &Tally) -> Self {
         loop {
             if let Ok(Ok(stream)) = timeout(Duration::from_secs(1), Simulated.connect(&format!("{node}:6379"))).await {
                 return Self { stream, input: Vec::new(), tally: tally.clone() };
@@ -37,7 +37,7 @@ impl Connection {
     }
 
     /// Sends commands with semicolons between them, and returns the outcome of the last.
-    pub(super) async fn ask(&mut self, commands: &str) -> Outcome {
+    pub(crate) async fn ask(&mut self, commands: &str) -> Outcome {
         let name = commands.rsplit(';').next().and_then(|last| last.split(' ').next()).unwrap_or_default();
         let (kind, outcome) = match self.exchange(commands).await {
             None => ("broken connection".to_owned(), Outcome::Unknown),
@@ -76,7 +76,7 @@ pub(super) fn now_ms() -> u64 {
     turmoil::elapsed().as_millis() as u64
 }
 
-pub(super) async fn pause(ms: u64) {
+pub(crate) async fn pause(ms: u64) {
     // waits for: a moment of the schedule
     sleep(Duration::from_millis(ms)).await;
 }

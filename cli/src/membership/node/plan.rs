@@ -7,7 +7,7 @@ use futures::future::join_all;
 use humantime::format_duration;
 use quorate_client::{Client, Status};
 use quorate_protocol::membership::layout::{Layout, Loss, Membership, Site};
-use quorate_protocol::membership::rebalance::{MOVING_MAX, RECORD_BYTES_MIN};
+use quorate_protocol::membership::rebalance::{RECORD_BYTES_MIN, moving_max};
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::{Options, Scope};
 use quorate_ring::{NodeId, PartitionId, PreferenceList};
@@ -87,7 +87,8 @@ fn transfer(routes: &[Route], serving: &[Status], layout: &Layout) -> Vec<String
     } else {
         (most * records / RECORDS_A_SECOND).max(most * bytes / BYTES_A_SECOND)
     };
-    let time = format_duration(Duration::from_secs(copying + copies.div_ceil(MOVING_MAX as u64)));
+    let steps = copies.div_ceil(moving_max(layout, bytes.max(records * RECORD_BYTES_MIN)) as u64);
+    let time = format_duration(Duration::from_secs(copying + steps));
     let all = format!("{copies} copies of partitions move, about {} MiB in roughly {time}", (copies * bytes) >> 20);
     let each = pulled
         .iter()

@@ -1,27 +1,28 @@
 //! Change notifications: a watch that tells only that keys may have changed, and reads none.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use futures::stream::{FuturesUnordered, StreamExt, try_unfold};
-use quorate_protocol::client::watch::{News, Position};
+use quorate_protocol::Options;
+use quorate_protocol::client::watch::polls::{Ask, Polls};
 use quorate_ring::NodeId;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Watch, long_poll};
+use super::Watch;
+use super::poll::{Heard, first_nodes, long_poll};
 use crate::error::Error;
 use crate::kv::scan::Items;
 
-/// The result of a long poll: the node, the position from which the node was asked, and its answer.
-type Polled = (NodeId, Option<Position>, Result<Option<News<Bytes>>, Error>);
+/// The result of a long poll: the node, and its answer.
+type Polled = (NodeId, Result<Option<Heard>, Error>);
 
 struct Changes {
     watch: Watch,
-    /// The nodes that have a poll under way.
-    asked: BTreeSet<NodeId>,
-    polls: FuturesUnordered<BoxFuture<'static, Polled>>,
+    polls: Polls,
+    /// The polls that have yet to begin.
+    asks: Vec<Ask>,
+    running: FuturesUnordered<BoxFuture<'static, Polled>>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -32,7 +33,9 @@ impl Watch {
     pub fn changes(self) -> Items<Option<Vec<Bytes>>> {
         let changes = match self.permit() {
             Ok(permit) => {
-                Changes { watch: self, asked: BTreeSet::new(), polls: FuturesUnordered::new(), _permit: permit }
+                let mut asks = Vec::new();
+                let polls = Polls::begin(&first_nodes(&self), Options::default(), &mut asks);
+                Changes { watch: self, polls, asks, running: FuturesUnordered::new(), _permit: permit }
             }
             Err(error) => return Items::new(ready(Err(error)).into_stream().boxed()),
         };
@@ -42,31 +45,27 @@ impl Watch {
 
 impl Changes {
     async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
+        let Self { watch, polls, asks, running, .. } = self;
         loop {
-            let members = self.watch.bucket.inner.members();
-            members.iter().for_each(|node| self.ask(*node, None));
-            let (node, since, news) = self.polls.next().await.expect("a cluster has a node that can be asked");
-            let news = news?;
-            self.asked.remove(&node);
-            if members.contains(&node) {
-                self.ask(node, news.as_ref().map(|news| news.position));
-            }
-            match news {
-                Some(News { is_all: true, keys, .. }) if keys.is_empty() => {}
-                Some(News { is_all: true, keys, .. }) => return Ok(Some(keys)),
-                None if since.is_none() => {}
+            let begin = |ask: Ask| long_poll(watch.clone(), ask).map(move |heard| (ask.node, heard)).boxed();
+            running.extend(asks.drain(..).map(begin));
+            let (node, heard) = running.next().await.expect("keys have a replica");
+            let Some((news, replicas)) = heard? else {
                 // A node that has just failed may have completed a write quorum before it could report the change.
-                None | Some(_) => {
-                    self.watch.bucket.inner.refresh().await;
+                let has_just_failed = polls.has_heard(node);
+                if polls.failed(node, asks) || has_just_failed {
                     return Ok(None);
                 }
+                continue;
+            };
+            let has_missed = polls.heard(node, &news, replicas.as_ref(), asks);
+            if replicas.is_none() && (has_missed || !polls.asks_all()) {
+                watch.bucket.inner.refresh().await;
+                polls.ask_all(&watch.bucket.inner.members(), asks);
             }
-        }
-    }
-
-    fn ask(&mut self, node: NodeId, since: Option<Position>) {
-        if self.asked.insert(node) {
-            self.polls.push(long_poll(self.watch.clone(), node, since).map(move |news| (node, since, news)).boxed());
+            if has_missed || !news.keys.is_empty() {
+                return Ok((!has_missed).then_some(news.keys));
+            }
         }
     }
 }

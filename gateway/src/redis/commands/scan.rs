@@ -8,6 +8,8 @@
 //! begins that partition again, in the order of the keys' hashes. A hash fits into the cursor, so every node can go on
 //! from there. Each such call reads all keys of the partition; for a partition of a usual size one call is enough.
 //!
+//! A pattern that begins with a prefix may have no more keys than one call returns. One ordered scan finds that out.
+//!
 //! Within a transaction these commands list whole partitions, which the transaction's commit checks.
 
 use std::collections::BTreeMap;
@@ -15,7 +17,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::try_join_all;
-use quorate_client::Sibling;
+use quorate_client::{Scan, Sibling};
 use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_ring::{PartitionId, SLOTS};
 use tokio::time::Instant;
@@ -170,6 +172,12 @@ impl Caller {
             Some(PartitionId(only)) => only.max(first)..only + 1,
             None => first..all.count(),
         };
+        if cursor == 0 && !prefix.is_empty() && partitions.len() > 1 {
+            let few = self.collect(self.bucket_for(None).keys().prefix(prefix).limit(count as u64 + 1)).await?;
+            if few.len() <= count {
+                return Ok((0, few));
+            }
+        }
         let (mut found, mut at_once, end) = (Vec::new(), 1, partitions.end);
         if is_forgotten && partitions.contains(&first) {
             let from = u16::try_from(cursor / u64::from(SLOTS)).unwrap_or(0);
@@ -230,8 +238,12 @@ impl Caller {
         limit: usize,
     ) -> Result<(u16, Vec<Bytes>), Error> {
         let scan = self.bucket_for(None).keys().partition(PartitionId(partition)).prefix(prefix).limit(limit as u64);
-        let (keys, mut held) = (after.into_iter().fold(scan, |scan, key| scan.after(key)).stream(), self.slot.hold(0));
-        Ok((partition, keys.inspect_ok(|key| _ = held.grow(key.len())).try_collect().await?))
+        Ok((partition, self.collect(after.into_iter().fold(scan, |scan, key| scan.after(key))).await?))
+    }
+
+    async fn collect(&self, scan: Scan<Bytes>) -> Result<Vec<Bytes>, Error> {
+        let mut held = self.slot.hold(0);
+        Ok(scan.stream().inspect_ok(|key| _ = held.grow(key.len())).try_collect().await?)
     }
 }
 

@@ -197,7 +197,11 @@ pub(super) async fn of_partition(
 }
 
 /// The positions in the logs of peers that the consumer gets with the end of this replica's log.
-fn checkpoints(logs: &BucketLogs, progress: &PartitionProgress, placed: &Placed) -> Vec<(NodeId, LogPosition)> {
+pub(super) fn checkpoints(
+    logs: &BucketLogs,
+    progress: &PartitionProgress,
+    placed: &Placed,
+) -> Vec<(NodeId, LogPosition)> {
     let all = lock(&logs.part(progress.partition).checkpoints);
     let new = all.iter().filter(|(peer, it)| it.since == placed.since && Some(it.position) > progress.at(**peer));
     new.map(|(peer, it)| (*peer, it.position)).collect()

@@ -36,7 +36,7 @@ use crate::task::{note_within, wait};
 use crate::{Env, Node};
 
 /// How long a witness may take before a further one is asked, in microseconds, beside two round trips.
-const HEDGE_AFTER: u64 = 200_000;
+pub(super) const HEDGE_AFTER: u64 = 200_000;
 
 /// The bytes after which one witness adds no further key of a partition. All added keys must fit into one page.
 const BYTES_MAX: usize = 256 << 10;

@@ -13,7 +13,8 @@ use quorate_protocol::api::range::Range;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::transaction::listing::{KeyRange, Listed, Listing};
 
-use super::page::{KEYS_MAX, ScanPlan, has_moved};
+use super::held::KEYS_MAX;
+use super::page::{ScanPlan, has_moved};
 use super::{attempt, plan};
 use crate::admission::in_flight::reserve;
 use crate::message::RangeRequest;
@@ -60,7 +61,15 @@ async fn list_without(
     loop {
         let (epoch, KeyRange { bucket, partitions, prefix }) = (node.epoch(), range.clone());
         let rest = Range { prefix, after, ..Range::default() };
-        let request = RangeRequest { epoch, bucket, partitions, range: rest, with_values: false, keys_max: KEYS_MAX };
+        let request = RangeRequest {
+            epoch,
+            bucket,
+            partitions,
+            range: rest,
+            with_values: false,
+            keys_max: KEYS_MAX,
+            bytes_max: None,
+        };
         let plan = plan(node, &request, Level::Quorum.into(), node.now().after(node.agree_within()))?;
         let plan = ScanPlan { listing_skips: Some(Arc::clone(skipped)), ..plan };
         let page = attempt(node, &request, plan, &|bytes| reserve(node, bytes)).await;

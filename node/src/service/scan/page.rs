@@ -12,11 +12,14 @@
 //!
 //! **Rules.**
 //! - *Upon start*: for each partition, choose as many replicas as the level needs. Ask each node once, for all its
-//!   chosen partitions. It answers with its first keys of the range in all of them.
+//!   chosen partitions. It answers with its first keys of the range in all of them, up to its
+//!   [share](Limit::share) of the page.
 //! - *Upon a failure or a refusal*: ask another replica for those partitions. If there are not enough, fail.
 //! - *Upon a slow node*: hedge by asking further replicas.
 //! - *Upon enough responses for every partition*: merge them up to where the shortest ends. That node's further keys
 //!   are not known yet.
+//! - *Upon a page that would be less than half full*, as when many keys have one tag: first ask the nodes with short
+//!   responses to go on. If one of them fails or is slow, the page stays short.
 //! - *Upon a key on which all responses agree*: show it. A read would find the same.
 //! - *Upon any other key*, and upon every key at `linearizable`: read it. That repairs what is stale.
 //! - *In a scan that `finishes`*, as for a backup: merge the responses for a key, and repair nothing. Read the key at
@@ -37,157 +40,23 @@ use quorate_protocol::api::range::Order;
 use quorate_protocol::machine::Timer;
 use quorate_protocol::quorum::size::ReadQuorum;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::replica::record::{PartitionRecord, Role};
-use quorate_protocol::{Defect, InvalidLevel, KeyRecord, Level, Options, ScopedLevel, Siblings, Tick};
+use quorate_protocol::{Defect, InvalidLevel, Level, Options, ScopedLevel, Siblings, Tick};
 use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch};
-use serde::{Deserialize, Serialize};
 
+use super::held::{Fill, HeldKey, HeldPage, Limit};
 use crate::coordinator::request::Response;
 
 /// A scan waits this many times longer than a read before it hedges: a node reads many partitions.
 pub const HEDGE_FACTOR: u64 = 4;
 
-/// Most keys of one page.
-pub const KEYS_MAX: u32 = 4_096;
-
-/// The size at which a page ends, in bytes of keys and versions. The key that reaches this size is the page's last.
-pub const PAGE_BYTES: usize = 1 << 20;
+/// How often one page asks nodes to go on behind their answers.
+const CONTINUATIONS_MAX: u8 = 2;
 
 /// Keys of a page that are read at a time.
 pub(crate) const READS_MAX: usize = 64;
 
 /// A request's time is divided by this number to give the time that is left for the reply to reach the client.
 const REPLY_TIME_DIVISOR: u64 = 8;
-
-/// One replica's copy of a key, as a scan sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct HeldKey {
-    /// The partition that the key belongs to.
-    pub partition: PartitionId,
-    /// The key.
-    pub key: Bytes,
-    /// The key's versions, without their values if only keys are wanted.
-    pub siblings: Siblings,
-    /// Whether one of the versions is a value.
-    pub has_value: bool,
-    /// Whether the replica knows the outcome of its last accepted Paxos state, and of any transaction that writes the
-    /// key. False if it holds a collection that has expired, or hidden values.
-    pub is_decided: bool,
-}
-
-impl HeldKey {
-    /// Builds a replica's copy of a key from what its record shows at the time `now_ms`.
-    #[must_use]
-    pub fn new(partition: PartitionId, key: Bytes, mut record: KeyRecord, with_values: bool, now_ms: u64) -> Self {
-        // Another replica may know a later expiry for the same entries. Merged with this expired version, it would lose
-        // the entries.
-        let is_in_doubt = !record.eventual.is_plain() && record.eventual.has_expired(now_ms);
-        record.eventual.expire(now_ms);
-        let is_in_doubt = is_in_doubt || record.eventual.is_hidden();
-        let accepted = record.paxos.accepted.as_ref();
-        let is_decided = accepted.is_none_or(|it| it.ballot == record.paxos.decided && !it.state.votes.has_writer());
-        let has_value = record.eventual.has_value();
-        let siblings = if with_values { record.eventual } else { record.eventual.outline() };
-        Self { partition, key, siblings, has_value, is_decided: is_decided && !is_in_doubt }
-    }
-
-    /// Returns the approximate size of the key and its versions, in bytes.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        // The coordinator loads a paged collection if it fits into a value.
-        let paged = self.siblings.is_paged().then(|| self.siblings.collection_bytes().min(PAGE_BYTES));
-        self.key.len() + self.siblings.bytes() + paged.unwrap_or(0)
-    }
-}
-
-/// A node's answer for some partitions.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct HeldPage {
-    /// The first keys of the range in all of these partitions, in the range's order. Deleted keys are included.
-    pub keys: Vec<HeldKey>,
-    /// The last key that the page covers; `None` if it covers the whole range.
-    pub until: Option<Bytes>,
-    /// The partitions for which the replica does not answer, each with the reason.
-    pub refused: Vec<(PartitionId, Refusal)>,
-}
-
-/// How full a page is. Deleted and expired keys do not count toward the client's limit: a small limit would then take a
-/// round trip for each of them.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Fill {
-    keys: u32,
-    with_value: u32,
-    bytes: usize,
-}
-
-impl Fill {
-    fn add(&mut self, has_value: bool, bytes: usize) {
-        *self =
-            Self { keys: self.keys + 1, with_value: self.with_value + u32::from(has_value), bytes: self.bytes + bytes };
-    }
-
-    fn is_full(self, keys_max: u32) -> bool {
-        self.with_value >= keys_max || self.keys >= KEYS_MAX || self.bytes >= PAGE_BYTES
-    }
-}
-
-impl HeldPage {
-    /// Adds the next key. Returns false if the page ends with this key.
-    pub fn push(&mut self, key: HeldKey, fill: &mut Fill, keys_max: u32) -> bool {
-        fill.add(key.has_value, key.bytes());
-        self.keys.push(key);
-        !fill.is_full(keys_max)
-    }
-
-    /// Notes that more keys may follow the last one.
-    pub fn cut(&mut self) {
-        self.until = self.keys.last().map(|last| last.key.clone());
-    }
-
-    /// Refuses a partition, and drops its keys from the page.
-    pub fn refuse(&mut self, partition: PartitionId, why: Refusal) {
-        self.keys.retain(|key| key.partition != partition);
-        self.refused.push((partition, why));
-    }
-
-    /// Merges two pages of different partitions, and keeps the first keys.
-    #[must_use]
-    pub fn joined(mut self, other: Self, keys_max: u32, order: Order) -> Self {
-        self.refused.extend(other.refused);
-        let until = [self.until, other.until].into_iter().flatten().min_by(|a, b| order.of(a, b));
-        let mut keys = self.keys;
-        keys.extend(other.keys);
-        keys.retain(|key| until.as_ref().is_none_or(|until| order.of(&key.key, until).is_le()));
-        keys.sort_by(|a, b| order.of(&a.key, &b.key));
-        let (mut joined, mut fill) = (Self { keys: Vec::new(), until, refused: self.refused }, Fill::default());
-        let mut keys = keys.into_iter().peekable();
-        while let Some(key) = keys.next() {
-            if !joined.push(key, &mut fill, keys_max) {
-                if keys.peek().is_some() {
-                    joined.cut();
-                }
-                break;
-            }
-        }
-        joined
-    }
-}
-
-/// Checks that a replica may list a partition for a coordinator at `epoch`.
-///
-/// # Errors
-/// The replica does not own the partition at that epoch, or is repairing the partition.
-pub fn may_list(partition: &PartitionRecord, epoch: RingEpoch) -> Result<(), Refusal> {
-    match partition.role {
-        Role::Home | Role::Leaving if epoch < partition.since || epoch > partition.epoch => {
-            Err(Refusal::OtherEpoch { here: partition.epoch })
-        }
-        // A coordinator at such an epoch knows of the move, and asks a former replica only for what it alone may hold.
-        Role::Home | Role::Leaving => Ok(()),
-        Role::Refilling => Err(Refusal::Damaged),
-        Role::Stranger => Err(Refusal::Stranger),
-    }
-}
 
 /// Whether a scan failed because keys have moved. The node is about to learn the new layout.
 #[must_use]
@@ -211,8 +80,8 @@ pub struct ScanPlan {
     pub listing_skips: Option<Arc<BTreeSet<Bytes>>>,
     /// The ring epoch that this node acts under.
     pub epoch: RingEpoch,
-    /// The replicas of each partition to scan.
-    pub homes: BTreeMap<PartitionId, PreferenceList>,
+    /// The partitions to scan, by their replicas. No list of partitions is empty.
+    pub homes: Vec<(PreferenceList, Vec<PartitionId>)>,
     /// All replicas, in the order in which to ask them.
     pub preferred: Vec<NodeId>,
     /// The replicas that cannot be reached.
@@ -253,6 +122,10 @@ pub enum ScanEffect {
         to: NodeId,
         /// The partitions whose keys are requested.
         partitions: Vec<PartitionId>,
+        /// The node's share of the page.
+        limit: Limit,
+        /// The key behind which the node goes on, if it has answered before.
+        behind: Option<Bytes>,
     },
     /// Read a key at the level.
     Read(Bytes),
@@ -330,8 +203,10 @@ enum Progress {
     Failed(ReplicaStatus),
 }
 
-#[derive(Debug)]
+/// Partitions that have the same replicas, and have fared alike. A small cluster has few such groups.
+#[derive(Clone, Debug)]
 struct Part {
+    partitions: Vec<PartitionId>,
     quorum: ReadQuorum,
     replicas: BTreeMap<NodeId, Progress>,
 }
@@ -361,8 +236,12 @@ type Keys = Vec<(Bytes, Option<Result<Found, Failure>>)>;
 pub struct Scan {
     plan: ScanPlan,
     began: Tick,
+    /// By the first of their partitions.
     parts: BTreeMap<PartitionId, Part>,
     requests: Vec<PeerRequest>,
+    /// The open requests to go on, each with the request whose answer it extends.
+    continuing: BTreeMap<usize, usize>,
+    continuations: u8,
     reports: BTreeMap<NodeId, ReplicaReport>,
     /// The page, once the responses are merged. A key has `None` until its read ends.
     keys: Option<Keys>,
@@ -380,19 +259,22 @@ impl Scan {
     ///
     /// # Errors
     /// Keys cannot be read at the level.
-    pub fn new(plan: ScanPlan, now: Tick) -> Result<Self, InvalidLevel> {
-        let part = |(partition, homes): (&PartitionId, &PreferenceList)| {
-            let quorum = ReadQuorum::of(plan.level, homes.clone(), plan.epoch, plan.options)?;
+    pub fn new(mut plan: ScanPlan, now: Tick) -> Result<Self, InvalidLevel> {
+        let homes = std::mem::take(&mut plan.homes);
+        let part = |(homes, partitions): (PreferenceList, Vec<PartitionId>)| {
             let down = homes.iter().filter(|replica| plan.down.contains(replica));
             let replicas = down.map(|node| (node, Progress::Failed(ReplicaStatus::Down))).collect();
-            Ok((*partition, Part { quorum, replicas }))
+            let quorum = ReadQuorum::of(plan.level, homes, plan.epoch, plan.options)?;
+            Ok((partitions[0], Part { partitions, quorum, replicas }))
         };
-        let parts = plan.homes.iter().map(part).collect::<Result<_, _>>()?;
+        let parts = homes.into_iter().map(part).collect::<Result<_, _>>()?;
         Ok(Self {
             plan,
             began: now,
             parts,
             requests: Vec::new(),
+            continuing: BTreeMap::new(),
+            continuations: 0,
             reports: BTreeMap::new(),
             keys: None,
             next: None,
@@ -407,8 +289,12 @@ impl Scan {
         if self.is_over {
             return;
         }
+        let is_continuing = !self.continuing.is_empty();
         match input {
             ScanInput::Start => self.start(now, out),
+            ScanInput::Held(question, answer) if is_continuing => self.on_continuation(now, question, answer, out),
+            ScanInput::Timer(Timer::Hedge) if is_continuing => {}
+            ScanInput::Timer(Timer::Retry) if is_continuing => self.merge(now, out),
             ScanInput::Held(question, answer) if self.keys.is_none() => self.on_response(now, question, answer, out),
             ScanInput::Held(..) => {}
             ScanInput::Read(key, found) => self.on_read(now, &key, found, out),
@@ -428,32 +314,45 @@ impl Scan {
         }
     }
 
-    /// Asks as many further replicas of these partitions as the level needs. Fails if there are too few.
-    fn ask(&mut self, partitions: Vec<PartitionId>, out: &mut Out) {
+    /// Asks as many further replicas of these parts as the level needs. Fails if there are too few.
+    fn ask(&mut self, parts: Vec<PartitionId>, out: &mut Out) {
         let mut next: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
-        for partition in partitions {
-            let part = self.parts.get_mut(&partition).expect("only partitions that matter are asked for");
+        for first in parts {
+            let part = self.parts.get_mut(&first).expect("only parts that matter are asked for");
             let is_expected = |of: Option<&Progress>| matches!(of, Some(Progress::Asked | Progress::Answered));
             let is_free = |part: &Part, node| part.quorum.homes().contains(node) && !part.replicas.contains_key(&node);
             while !part.is_met(is_expected)
                 && let Some(node) = self.plan.preferred.iter().copied().find(|node| is_free(part, *node))
             {
                 part.replicas.insert(node, Progress::Asked);
-                next.entry(node).or_default().push(partition);
+                next.entry(node).or_default().extend(&part.partitions);
             }
             if !part.is_met(|of| !matches!(of, Some(Progress::Failed(_)))) {
-                let failure = self.failure(partition, false);
+                let failure = self.failure(first, false);
                 return self.finish(Err(failure), out);
             }
         }
+        let all = if next.is_empty() { 0 } else { self.parts.values().map(|part| part.partitions.len()).sum() };
         for (to, partitions) in next {
-            let question = self.requests.len();
             self.reports
                 .entry(to)
                 .or_insert_with(|| ReplicaReport { status: ReplicaStatus::Waiting, ..ReplicaReport::not_asked(to) });
-            self.requests.push(PeerRequest { to, partitions: partitions.clone(), answer: None });
-            out.push(ScanEffect::Ask { question, to, partitions });
+            self.request(to, (partitions, all), None, out);
         }
+    }
+
+    /// Asks a node for its share of the page: that of `partitions` among `all`. Returns the index of the request.
+    fn request(
+        &mut self,
+        to: NodeId,
+        (partitions, all): (Vec<PartitionId>, usize),
+        behind: Option<Bytes>,
+        out: &mut Out,
+    ) -> usize {
+        let (question, limit) = (self.requests.len(), Limit::of_page(self.plan.keys_max).share(partitions.len(), all));
+        self.requests.push(PeerRequest { to, partitions: partitions.clone(), answer: None });
+        out.push(ScanEffect::Ask { question, to, partitions, limit, behind });
+        question
     }
 
     fn on_response(&mut self, now: Tick, question: usize, answer: Result<HeldPage, ReplicaStatus>, out: &mut Out) {
@@ -470,20 +369,84 @@ impl Scan {
         if let Some(report) = self.reports.get_mut(&to) {
             (report.status, report.micros) = (status, now.since(self.began));
         }
+        if answer.is_ok() && !failed.is_empty() {
+            self.split();
+        }
         let mut again = Vec::new();
         for partition in partitions {
+            let Some(part) = self.parts.get_mut(&partition) else { continue };
             let progress = failed.remove(&partition).map_or(Progress::Answered, Progress::Failed);
             if progress != Progress::Answered {
                 again.push(partition);
             }
-            self.parts.get_mut(&partition).and_then(|part| part.replicas.insert(to, progress));
+            part.replicas.insert(to, progress);
         }
         self.requests[question].answer = Some(answer.unwrap_or_default());
         self.ask(again, out);
         let is_answered = |of: Option<&Progress>| of == Some(&Progress::Answered);
         if !self.is_over && self.parts.values().all(|part| part.is_met(is_answered)) {
-            self.merge(now, out);
+            self.continue_or_merge(now, out);
         }
+    }
+
+    /// Makes each partition a part of its own, because a node has refused only some partitions.
+    fn split(&mut self) {
+        for mut part in std::mem::take(&mut self.parts).into_values() {
+            let partitions = std::mem::take(&mut part.partitions);
+            self.parts.extend(partitions.into_iter().map(|it| (it, Part { partitions: vec![it], ..part.clone() })));
+        }
+    }
+
+    /// Asks the nodes with short responses to go on, if the page would be less than half full. Merges otherwise.
+    fn continue_or_merge(&mut self, now: Tick, out: &mut Out) {
+        let end_of = |(index, request): (usize, &PeerRequest)| Some((request.answer.as_ref()?.until.clone()?, index));
+        let mut ends = Vec::from_iter(self.requests.iter().enumerate().filter_map(end_of));
+        ends.sort_by(|a, b| self.plan.order.of(&a.0, &b.0));
+        if self.continuations == CONTINUATIONS_MAX || ends.first().is_none_or(|(end, _)| self.percent_up_to(end) >= 50)
+        {
+            return self.merge(now, out);
+        }
+        ends.truncate(ends.partition_point(|(end, _)| self.percent_up_to(end) < 100));
+        let copies: usize = ends.iter().map(|(_, index)| self.requests[*index].partitions.len()).sum();
+        let all = copies / usize::from(self.needed()).max(1);
+        for (end, index) in ends {
+            let PeerRequest { to, partitions, .. } = &self.requests[index];
+            let question = self.request(*to, (partitions.clone(), all), Some(end), out);
+            self.continuing.insert(question, index);
+        }
+        self.continuations += 1;
+        let patience = self.plan.hedge_after.min(self.plan.deadline.since(now) / 4);
+        out.push(ScanEffect::SetTimer(Timer::Retry, now.after(patience)));
+    }
+
+    /// Estimates how full the page would be if it ended with the key `end`.
+    fn percent_up_to(&self, end: &Bytes) -> usize {
+        let mut fill = Fill::default();
+        for answer in self.requests.iter().filter_map(|request| request.answer.as_ref()) {
+            let within = answer.keys.iter().take_while(|held| self.plan.order.of(&held.key, end).is_le());
+            within.for_each(|held| fill.add(held.has_value, held.bytes()));
+        }
+        fill.percent(Limit::of_page(self.plan.keys_max)) / usize::from(self.needed()).max(1)
+    }
+
+    fn on_continuation(&mut self, now: Tick, question: usize, answer: Result<HeldPage, ReplicaStatus>, out: &mut Out) {
+        let Some(index) = self.continuing.remove(&question) else { return };
+        let first = self.requests[index].answer.as_mut().expect("only an answer is continued");
+        match answer {
+            Ok(more) if more.refused == first.refused => {
+                first.keys.extend(more.keys);
+                first.until = more.until;
+            }
+            _ => self.continuations = CONTINUATIONS_MAX,
+        }
+        if self.continuing.is_empty() {
+            self.continue_or_merge(now, out);
+        }
+    }
+
+    /// The most replicas of a partition that the level needs.
+    fn needed(&self) -> u8 {
+        self.parts.values().map(|part| part.quorum.needed().count()).max().unwrap_or(0)
     }
 
     /// Asks further replicas beside those that have not answered yet.
@@ -500,6 +463,7 @@ impl Scan {
 
     /// Merges the responses up to where the shortest ends, and begins to read the keys on which they differ.
     fn merge(&mut self, now: Tick, out: &mut Out) {
+        self.continuing.clear();
         let answers = self.requests.iter_mut().filter_map(|question| question.answer.take());
         let (mut ends, mut held) = (Vec::new(), BTreeMap::<Bytes, Vec<HeldKey>>::new());
         for answer in answers {
@@ -512,12 +476,12 @@ impl Scan {
         let shortest = ends.iter().min_by(|a, b| order.of(a, b));
         let all_cover = |end: &&Bytes| Some(*end) == shortest || self.plan.options.has(Defect::PagesUnitedTooFar);
         self.next = ends.iter().filter(all_cover).max_by(|a, b| order.of(a, b)).cloned();
-        let (mut keys, mut fill) = (Vec::new(), Fill::default());
+        let (mut keys, mut fill, answered) = (Vec::new(), Fill::default(), self.answered_by_partition());
         while let Some((key, held)) = order.pop(&mut held) {
             if self.next.as_ref().is_some_and(|end| order.of(&key, end).is_gt()) {
                 break;
             }
-            if fill.is_full(self.plan.keys_max) {
+            if fill.is_full(Limit::of_page(self.plan.keys_max)) {
                 self.next = keys.last().map(|(last, _): &(Bytes, _)| last.clone());
                 break;
             }
@@ -525,7 +489,7 @@ impl Scan {
                 continue;
             }
             let has_value = held.iter().any(|held| held.has_value);
-            let found = self.agreed(held);
+            let found = self.agreed(held, &answered);
             if found.as_ref().is_none_or(|found| self.shows(found)) {
                 fill.add(has_value, key.len() + found.as_ref().map_or(0, |found| found.siblings.bytes()));
                 keys.push((key, found.map(Ok)));
@@ -535,19 +499,32 @@ impl Scan {
         self.read_on(now, out);
     }
 
+    /// Returns how many replicas have answered for each partition, by the partition's number.
+    fn answered_by_partition(&self) -> Vec<usize> {
+        let mut answered = Vec::new();
+        for part in self.parts.values() {
+            let count = part.answered();
+            for number in part.partitions.iter().map(|it| usize::from(it.0)) {
+                answered.resize(answered.len().max(number + 1), 0);
+                answered[number] = count;
+            }
+        }
+        answered
+    }
+
     fn shows(&self, found: &Found) -> bool {
         found.has_value || self.plan.listing_skips.is_some()
     }
 
     /// Returns what a read of the key would find, if the replicas' responses are enough to know that.
-    fn agreed(&self, mut held: Vec<HeldKey>) -> Option<Found> {
+    fn agreed(&self, mut held: Vec<HeldKey>, answered: &[usize]) -> Option<Found> {
         let first = held.pop()?;
         if self.plan.finishes && self.plan.level != Level::Linearizable {
             let is_decided = first.is_decided && held.iter().all(|other| other.is_decided);
             let siblings = held.iter().fold(first.siblings, |all, other| all.merged(&other.siblings));
             return is_decided.then(|| Found::new(siblings, None));
         }
-        let answered = self.parts.get(&first.partition).map_or(0, Part::answered);
+        let answered = answered.get(usize::from(first.partition.0)).copied().unwrap_or(0);
         let is_same = |other: &HeldKey| other.is_decided && other.siblings == first.siblings;
         let is_agreed = first.is_decided && held.len() + 1 == answered && held.iter().all(is_same);
         let is_disputed = !is_agreed && !self.plan.options.has(Defect::DisagreementNotRead);
@@ -588,6 +565,10 @@ impl Scan {
 
     /// Answers with the keys up to the first that is not known yet.
     fn deadline(&mut self, now: Tick, out: &mut Out) {
+        if !self.continuing.is_empty() {
+            self.merge(now, out);
+            return self.step(now, ScanInput::Timer(Timer::Deadline), out);
+        }
         let is_answered = |of: Option<&Progress>| of == Some(&Progress::Answered);
         let Some(keys) = &mut self.keys else {
             let late = self.parts.iter().find(|(_, part)| !part.is_met(is_answered)).map(|(partition, _)| *partition);
@@ -620,7 +601,7 @@ impl Scan {
             level: self.plan.level.base(),
             coordinator: self.plan.me,
             epoch: self.plan.epoch,
-            needed: self.parts.values().map(|part| part.quorum.needed().count()).max().unwrap_or(0),
+            needed: self.needed(),
             replicas: std::mem::take(&mut self.reports).into_values().collect(),
             versions: 1,
             micros: now.since(self.began),

@@ -384,6 +384,7 @@ impl Layout {
                 }
             }
             next.buckets.insert(name().id(), BucketProperties { id: name().id(), ..bucket.clone() });
+            next.drop_unused_groups(|buckets| self.groups.contains_key(buckets));
             next.begin_keyspace(name().id());
             true
         };
@@ -425,7 +426,10 @@ impl Layout {
                 next.regions.scopes.remove(&known.id);
             }
             let bucket = BucketProperties { id: known.id, ..bucket.clone() };
-            next.buckets.insert(known.id, bucket.clone()).is_none_or(|before| before != bucket)
+            let differs = next.buckets.insert(known.id, bucket.clone()).is_none_or(|before| before != bucket);
+            // Operations under way may still look up the groups of the earlier count.
+            next.drop_unused_groups(|buckets| self.groups.contains_key(buckets));
+            differs
         };
         Ok(self.after(set).unwrap_or_else(|| self.clone()))
     }

@@ -14,6 +14,11 @@ impl Layout {
         NonZeroU64::new(self.move_rate.unwrap_or(DEFAULT_BYTES_PER_SECOND))
     }
 
+    /// The bytes that a node copies in a second, where the limit or else the default is a good guess.
+    pub(crate) fn copied_in_a_second(&self) -> u64 {
+        self.move_rate().map_or(DEFAULT_BYTES_PER_SECOND, u64::from)
+    }
+
     /// Whether new replicas copy partitions in bulk, at the move rate. Otherwise anti-entropy alone fills new replicas.
     pub fn has_move_rate(&self) -> bool {
         self.version >= ProtocolVersion::V19

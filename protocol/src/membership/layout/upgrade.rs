@@ -47,7 +47,9 @@ impl Layout {
     #[must_use]
     pub fn founded_at(&self, version: ProtocolVersion) -> Self {
         let origin = self.origin.wrapping_sub(self.version.0.into()).wrapping_add(version.0.into());
-        Self { version, origin, healing: Healing::founded_at(version), ..self.clone() }
+        let mut founded = Self { version, origin, healing: Healing::founded_at(version), ..self.clone() };
+        founded.drop_unused_groups(|_| false);
+        founded
     }
 
     /// Returns the layout as it is shown to a client that speaks only `version`. No node may act by this copy.
@@ -86,6 +88,11 @@ impl Layout {
 
     /// Returns the layout raised to a cluster version, or the same layout if it has that version or a later one.
     pub(super) fn finalized(&self, version: ProtocolVersion) -> Self {
-        self.after(|next| std::mem::replace(&mut next.version, version) < version).unwrap_or_else(|| self.clone())
+        let raise = |next: &mut Self| {
+            next.version = version;
+            next.drop_unused_groups(|_| false);
+            self.version < version
+        };
+        self.after(raise).unwrap_or_else(|| self.clone())
     }
 }

@@ -223,6 +223,9 @@ pub(crate) async fn ask(
         request,
         TaskRequest::Range(_)
             | TaskRequest::RangeTo(..)
+            | TaskRequest::RangeShare(..)
+            | TaskRequest::ReadWithin(_)
+            | TaskRequest::Quiet(_)
             | TaskRequest::Propose(_)
             | TaskRequest::Finished(_)
             | TaskRequest::Runs(_)

@@ -32,7 +32,9 @@ use tokio::task::coop::consume_budget;
 
 use crate::store::error::StoreError;
 use crate::store::options::StoreOptions;
+use crate::store::records::names::Swept;
 use crate::store::records::pages::PageChange;
+use crate::store::repair::index::Pass;
 use crate::store::repair::{copy, rewrite, tombstones};
 use crate::store::{StoredPart, engine};
 
@@ -157,7 +159,9 @@ pub(crate) enum Change {
     /// The entries of that journal before this write are removed.
     Checkpoint(WriteSeq),
     /// The next page of records is added to the index, which is created if it is missing.
-    FillIndex,
+    FillIndex(Pass),
+    /// Names that a wipe has left are deleted.
+    SweepNames(Swept),
     /// The index and the journal are emptied, to be built again.
     ClearIndex,
     /// The progress of the scrub.
@@ -218,7 +222,8 @@ impl Change {
             | Self::Traces(_)
             | Self::Tree(_)
             | Self::Checkpoint(_)
-            | Self::FillIndex
+            | Self::FillIndex(_)
+            | Self::SweepNames(_)
             | Self::ClearIndex
             | Self::Hint { .. }
             | Self::HintGone { .. }
@@ -234,7 +239,7 @@ impl Change {
             Self::Logged(key) => key.as_bytes().len(),
             Self::Log { write, .. } | Self::Traces(write) => write.put.as_ref().map_or(0, |(_, value)| value.len()),
             Self::Tree(entry) => entry.len(),
-            Self::Checkpoint(_) | Self::FillIndex | Self::ClearIndex => 0,
+            Self::Checkpoint(_) | Self::FillIndex(_) | Self::SweepNames(_) | Self::ClearIndex => 0,
             Self::Record { key, value, pages, .. } => {
                 key.as_bytes().len() + value.as_ref().map_or(0, Vec::len) + pages.size_bytes(key)
             }

@@ -14,12 +14,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorate_protocol::ProtocolVersion;
 use rocksdb::Env;
 
 use super::Engine;
 use crate::store::directory::fresh_nonce;
 use crate::store::membership::metadata::NodeRecord;
 use crate::store::options::StoreOptions;
+use crate::store::repair::index;
 
 /// Where the database is on a disk in memory.
 pub(crate) const PATH: &str = "/memory";
@@ -49,6 +51,9 @@ impl MemoryDisk {
     /// Opens the database, with the node record as the store before left it, or that of a new node.
     pub(crate) fn open(&self, options: &StoreOptions) -> Result<(Engine, NodeRecord), rocksdb::Error> {
         let engine = Engine::open_or_create_in(&self.env, Path::new(PATH), options)?;
+        if engine.index().is_none() {
+            index::create_empty(&engine, options, ProtocolVersion::NEWEST)?;
+        }
         let last = NodeRecord::load(&engine)?.unwrap_or_else(|| NodeRecord::new(fresh_nonce()));
         Ok((engine, last))
     }

@@ -3,12 +3,14 @@
 //! **Promise.** As for one partition ([`super::scan`]): durable state only, every key that was there all the time,
 //! once.
 //!
-//! The scan is a k-way merge: each partition has an iterator, and the first of the iterators' current keys comes next.
+//! A page with fewer keys than partitions looks up the records that the [name index](super::names) lists. Any other
+//! page is a k-way merge: each partition has an iterator, and the first of the iterators' current keys comes next. An
+//! iterator costs about as much as a lookup, and its further keys cost far less.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quorate_node::service::scan::page::{Fill, HeldKey, HeldPage};
+use quorate_node::service::scan::held::{Fill, HeldKey, HeldPage};
 use quorate_protocol::BucketId;
 use quorate_protocol::api::range::Order;
 use quorate_protocol::replica::Refusal;
@@ -16,6 +18,8 @@ use quorate_protocol::replica::key::{PREFIX_BYTES, prefix};
 use quorate_ring::PartitionId;
 use rocksdb::DBRawIterator;
 
+use super::names::Names;
+use crate::store::Shared;
 use crate::store::engine::database::Database;
 use crate::store::error::StoreError;
 use crate::wire::RangeRequest;
@@ -25,6 +29,9 @@ const WALKS_MAX: usize = 256;
 
 /// An iterator at a larger record is dropped, to free its blocks. The merge seeks again when it reaches that key.
 const KEPT_BYTES_MAX: usize = 64 << 10;
+
+/// The names that a page may pass over for each partition that it is about. Names of other partitions cost little.
+const NAMES_FOR_EACH_PARTITION: usize = 16;
 
 /// The iterators of the merge, by their current key.
 #[derive(Default)]
@@ -45,17 +52,72 @@ impl<'a> Walks<'a> {
 
 /// Returns the first keys of a range in these partitions. A damaged partition is refused.
 pub(crate) fn range(
-    database: &Database,
+    shared @ Shared { database, .. }: &Shared,
     partitions: &[PartitionId],
     request: &RangeRequest,
     now_ms: u64,
 ) -> Result<HeldPage, StoreError> {
+    if request.range.is_empty() {
+        return Ok(HeldPage::default());
+    }
+    if let Some(page) = by_names(shared, partitions, request, now_ms) {
+        return Ok(page);
+    }
     let mut page = HeldPage::default();
     for some in partitions.chunks(WALKS_MAX) {
         let more = first_of(database, some, (request, now_ms), page.until.as_ref())?;
-        page = page.joined(more, request.keys_max, request.range.end.order);
+        page = page.joined(more, request.limit(), request.range.end.order);
     }
     Ok(page)
+}
+
+/// Returns a short page. None if the page is long, the index is incomplete, or anything is damaged: the merge finds out
+/// what.
+pub(crate) fn by_names(
+    shared @ Shared { database, .. }: &Shared,
+    partitions: &[PartitionId],
+    request: &RangeRequest,
+    now_ms: u64,
+) -> Option<HeldPage> {
+    let engine = database.open().ok().filter(|_| partitions.len() > 1 && database.damages.is_empty())?;
+    let mut partitions = partitions.to_vec();
+    partitions.sort_unstable();
+    let names = Names::of(shared, &engine, request.bucket, &request.range)?;
+    let (mut names, mut passed) = (names.map(|name| name.map_err(|error| database.failed(&engine, error))), 0);
+    let mut next = || loop {
+        let Some(key) = names.next().transpose().ok()? else { return Some(None) };
+        passed += 1;
+        (passed <= NAMES_FOR_EACH_PARTITION * partitions.len()).then_some(())?;
+        if partitions.binary_search(&key.partition()).is_ok() {
+            return Some(Some(key));
+        }
+    };
+    // The names come first, so that a long page wastes no lookups.
+    let mut keys = VecDeque::new();
+    while keys.len() <= partitions.len().min(request.keys_max as usize)
+        && let Some(key) = next()?
+    {
+        keys.push_back(key);
+    }
+    (keys.len() <= partitions.len() || request.keys_max as usize <= partitions.len()).then_some(())?;
+    let (mut page, mut fill) = (HeldPage::default(), Fill::default());
+    for _lookup in 0..=partitions.len() {
+        let Some(key) = keys.pop_front() else { return Some(page) };
+        let stored = engine.record(key.as_bytes()).map_err(|error| database.failed(&engine, error)).ok()?;
+        let record = stored.map(|value| database.decode(key.as_bytes(), &value)).transpose().ok()?;
+        let name = Bytes::copy_from_slice(key.key());
+        let held = record.map(|record| HeldKey::new(key.partition(), name, record, request.with_values, now_ms));
+        if keys.is_empty() {
+            keys.extend(next()?);
+        }
+        if held.is_some_and(|held| !page.push(held, &mut fill, request.limit())) {
+            if !keys.is_empty() {
+                page.cut();
+            }
+            return Some(page);
+        }
+    }
+    None
 }
 
 /// Returns the first keys of a range in a few partitions, up to the key `until`.
@@ -68,11 +130,10 @@ fn first_of(
     let engine = database.open()?;
     let (mut page, mut walks) = (HeldPage::default(), Walks::default());
     let ((first, end), order) = (request.range.bounds(), request.range.end.order);
-    if end.as_ref().is_some_and(|end| *end <= first) {
-        return Ok(page);
-    }
+    let records = engine.records();
     let begin = |partition, from: &[u8], end: &Option<Vec<u8>>| {
-        engine.records_sharing_blocks(
+        engine.sharing_blocks(
+            &records,
             &at(partition, request.bucket, from),
             upper(partition, request.bucket, end),
             order,
@@ -97,7 +158,7 @@ fn first_of(
         // After a new seek the record may be gone.
         if let Some((stored, value)) = walk.item().filter(|(stored, _)| stored[PREFIX_BYTES..] == key) {
             let held = HeldKey::new(partition, key, database.decode(stored, value)?, request.with_values, now_ms);
-            goes_on = page.push(held, &mut fill, request.keys_max);
+            goes_on = page.push(held, &mut fill, request.limit());
             if order == Order::Ascending { walk.next() } else { walk.prev() }
         }
         walks.add(partition, walk);

@@ -1,5 +1,5 @@
 //! Repair index on disk: the table `index`, with the [entries](quorate_anti_entropy::index) and the Merkle [journal].
-//! The [change logs](change_log) and the [`traces`] lie there too, and end whenever the table is emptied.
+//! The [change logs](change_log), the [`traces`] and the [`names`] lie there too, and end when the table is emptied.
 //!
 //! ```text
 //! | c |                                 ->  the first record that is not in the index yet
@@ -27,10 +27,10 @@ use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_node::env::History;
 use quorate_node::replica::traces::{self, Earlier};
 use quorate_node::replica::write_queue::WriteSeq;
-use quorate_protocol::BootId;
 use quorate_protocol::api::feed::LogPosition;
 use quorate_protocol::api::range::Order;
 use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart, after_prefix, prefix};
+use quorate_protocol::{BootId, ProtocolVersion};
 use rocksdb::{Snapshot, WriteBatch};
 
 use crate::store::commit::queue::{self, Change};
@@ -38,9 +38,9 @@ use crate::store::directory::identity::{replace_file, sync_directory};
 use crate::store::engine::database::{Database, NotOpened};
 use crate::store::engine::{Engine, Table, bounded};
 use crate::store::options::StoreOptions;
+use crate::store::records::names;
 use crate::store::{Durability, Shared, StoreError};
 
-const CURSOR: &[u8] = b"c";
 const JOURNAL: &[u8] = b"j";
 
 /// Above every key of the records and of this table.
@@ -51,6 +51,23 @@ const PAGE_BYTES: usize = 256 << 10;
 
 /// The file extension of the mark.
 const MARK: &str = "reindex";
+
+/// A pass over all records that fills the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pass {
+    Repair,
+    Names,
+}
+
+impl Pass {
+    /// The row that has the first record which the pass has not reached.
+    fn cursor_row(self) -> &'static [u8] {
+        match self {
+            Self::Repair => b"c",
+            Self::Names => b"N",
+        }
+    }
+}
 
 fn journal_key(boot: BootId, seq: WriteSeq) -> Vec<u8> {
     [JOURNAL, &boot.0.to_be_bytes(), &seq.0.to_be_bytes()].concat()
@@ -65,10 +82,15 @@ pub(crate) fn drop_journal_from(shared: &Shared, engine: &Engine, first: WriteSe
 /// Adds the index changes of some writes to `changes`, if the table `index` exists.
 pub(crate) fn add_writes(shared: &Shared, engine: &Engine, writes: &[&queue::Entry], changes: &mut WriteBatch) {
     let Some((table, (first, _))) = engine.index().zip(writes.first()) else { return };
-    // Filling the index goes first, because it reads the state from before this batch.
-    if writes.iter().any(|(_, write)| matches!(write.change, Change::FillIndex)) {
-        let _the_cursor_stays = add_page(&shared.database, engine, &table, changes);
+    // Filling and sweeping go first, because they read the state from before this batch.
+    for (_, write) in writes {
+        match &write.change {
+            Change::FillIndex(pass) => drop(add_page(&shared.database, engine, (&table, *pass), changes)),
+            Change::SweepNames(swept) => swept.add_to(engine, &table, changes),
+            _ => {}
+        }
     }
+    let has_names = shared.wants_names.load(Ordering::Relaxed);
     let (mut entries, mut first) = (Vec::new(), *first);
     let (mut traces, traces_row) = (Vec::new(), traces::row(shared.boot, first));
     let store = |changes: &mut WriteBatch, first, entries: Vec<u8>| {
@@ -93,6 +115,9 @@ pub(crate) fn add_writes(shared: &Shared, engine: &Engine, writes: &[&queue::Ent
             }
             Change::Record { key, difference: Some(difference), entries: further, .. } => {
                 add_key(&table, key.as_bytes(), difference.summaries, changes);
+                if has_names {
+                    names::change(&table, key.as_bytes(), difference.summaries, changes);
+                }
                 journal::add_change(&mut entries, key.part(), difference.delta);
                 entries.extend_from_slice(further);
             }
@@ -100,6 +125,9 @@ pub(crate) fn add_writes(shared: &Shared, engine: &Engine, writes: &[&queue::Ent
                 for part in parts {
                     index::of_part(*part).into_iter().for_each(|it| changes.delete_range_cf(&table, it.start, it.end));
                     journal::add_wipe(&mut entries, *part);
+                }
+                if has_names {
+                    names::wiped(&table, (shared.boot, *seq), parts, changes);
                 }
             }
             // A checkpoint may begin here.
@@ -124,69 +152,96 @@ fn add_key(table: &Table<'_>, stored: &[u8], summaries: [Summary; 2], changes: &
     });
 }
 
-fn cursor(database: &Database, engine: &Engine) -> Result<Vec<u8>, StoreError> {
+fn cursor(database: &Database, engine: &Engine, pass: Pass) -> Result<Vec<u8>, StoreError> {
     let Some(table) = engine.index() else { return Ok(Vec::new()) };
-    Ok(engine.entry(&table, CURSOR).map_err(|error| database.failed(engine, error))?.unwrap_or_default())
+    Ok(engine.entry(&table, pass.cursor_row()).map_err(|error| database.failed(engine, error))?.unwrap_or_default())
+}
+
+/// Whether a pass has reached the last record.
+pub(crate) fn is_complete(database: &Database, engine: &Engine, pass: Pass) -> bool {
+    cursor(database, engine, pass).is_ok_and(|cursor| cursor == END)
 }
 
 /// Adds the records at the cursor. Those before an error stay in `changes`, which does no harm.
 fn add_page(
     database: &Database,
     engine: &Engine,
-    table: &Table<'_>,
+    (table, pass): (&Table<'_>, Pass),
     changes: &mut WriteBatch,
 ) -> Result<(), StoreError> {
-    let (mut walk, mut bytes) = (engine.records_sharing_blocks(&cursor(database, engine)?, None, Order::Ascending), 0);
+    let from = cursor(database, engine, pass)?;
+    let (mut walk, mut bytes) = (engine.sharing_blocks(&engine.records(), &from, None, Order::Ascending), 0);
     while let Some((stored, value)) = walk.item().filter(|_| bytes < PAGE_BYTES) {
         let summary = Summary::of(&stored[PREFIX_BYTES..], &database.decode(stored, value)?);
-        add_key(table, stored, [Summary::default(), summary], changes);
+        let add = if pass == Pass::Repair { add_key } else { names::change };
+        add(table, stored, [Summary::default(), summary], changes);
         bytes += stored.len() + value.len();
         walk.next();
     }
     walk.status().map_err(|error| database.failed(engine, error))?;
-    changes.put_cf(table, CURSOR, walk.key().unwrap_or(END));
+    changes.put_cf(table, pass.cursor_row(), walk.key().unwrap_or(END));
     Ok(())
 }
 
 /// Gives a database without records its index, which is complete.
-pub(crate) fn create_empty(engine: &Engine, options: &StoreOptions) -> Result<(), rocksdb::Error> {
+pub(crate) fn create_empty(
+    engine: &Engine,
+    options: &StoreOptions,
+    version: ProtocolVersion,
+) -> Result<(), rocksdb::Error> {
     engine.create_index(options, false)?;
-    let mut changes = WriteBatch::default();
-    changes.put_cf(&engine.index().expect("it was just created"), CURSOR, END);
+    let (table, mut changes) = (engine.index().expect("it was just created"), WriteBatch::default());
+    changes.put_cf(&table, Pass::Repair.cursor_row(), END);
+    if version >= ProtocolVersion::V21 {
+        changes.put_cf(&table, Pass::Names.cursor_row(), END);
+    }
     engine.write(changes)
 }
 
-/// Removes damaged files of the index table, and fills the table. Rests for as long as it has worked. Returns at the
-/// first error.
+/// Removes damaged files of the index table, fills the table, and sweeps its names. Returns at the first error.
 pub(crate) fn keep_complete(shared: &Shared) {
-    let mut has_filled = false;
-    while shared.wants_index.load(Ordering::Relaxed) {
-        let began = Instant::now();
-        match fill_page(shared) {
-            Ok(true) => thread::sleep(began.elapsed()),
-            Ok(false) if has_filled => return tracing::info!("the repair index is complete"),
-            Ok(false) => return,
-            Err(error) => return tracing::debug!(%error, "the repair index is not complete yet"),
+    let work = || {
+        if shared.wants_index.load(Ordering::Relaxed) && fill(shared, Pass::Repair)? {
+            tracing::info!("the repair index is complete");
         }
-        has_filled = true;
+        if !shared.wants_names.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        if fill(shared, Pass::Names)? {
+            tracing::info!("the name index is complete");
+        }
+        names::sweep(shared)
+    };
+    if let Err(error) = work() {
+        tracing::debug!(%error, "the index is not complete yet");
     }
 }
 
-/// Fills one more page of the index table. Returns false if the table is already complete.
-pub(crate) fn fill_page(Shared { database, queue, storage, .. }: &Shared) -> Result<bool, StoreError> {
+/// Completes a pass, and rests for as long as it has worked. Returns false if the pass was complete already.
+fn fill(shared: &Shared, pass: Pass) -> Result<bool, StoreError> {
+    let (mut has_filled, mut began) = (false, Instant::now());
+    while fill_page(shared, pass)? {
+        thread::sleep(began.elapsed());
+        (has_filled, began) = (true, Instant::now());
+    }
+    Ok(has_filled)
+}
+
+/// Fills one more page of the index table. Returns false if the pass is already complete.
+pub(crate) fn fill_page(Shared { database, queue, storage, .. }: &Shared, pass: Pass) -> Result<bool, StoreError> {
     let files = database.damages.of_index();
     if !files.is_empty() {
         queue.push(Change::FilesGone { files, last_hint: None }, Durability::Synced)?.1.wait()?;
     }
     let engine = database.open()?;
-    let from = cursor(database, &engine)?;
+    let from = cursor(database, &engine, pass)?;
     if from == END {
         return Ok(false);
     }
-    engine.index().map(|table| add_page(database, &engine, &table, &mut WriteBatch::default())).transpose()?;
+    engine.index().map(|table| add_page(database, &engine, (&table, pass), &mut WriteBatch::default())).transpose()?;
     drop(engine);
-    queue.push(Change::FillIndex, Durability::Synced)?.1.wait()?;
-    if from.is_empty() {
+    queue.push(Change::FillIndex(pass), Durability::Synced)?.1.wait()?;
+    if from.is_empty() && pass == Pass::Repair {
         tracing::info!("building the repair index: until it is complete, repair reads whole partitions");
         storage.needs_checkpoint();
     }
@@ -201,7 +256,8 @@ pub(crate) fn complete<'a>(
     part: StoredPart,
 ) -> Option<Table<'a>> {
     let table = engine.index()?;
-    let cursor = snapshot.get_cf(&table, CURSOR).map_err(|error| database.failed(engine, error)).ok()?;
+    let cursor =
+        snapshot.get_cf(&table, Pass::Repair.cursor_row()).map_err(|error| database.failed(engine, error)).ok()?;
     (cursor >= after_prefix(&prefix(part.1, part.0))).then_some(table)
 }
 

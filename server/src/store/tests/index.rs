@@ -12,7 +12,7 @@ use quorate_ring::PartitionId;
 use rocksdb::WriteBatch;
 
 use super::{TestStore, expected, key, put_large, queue_large, small, stalled, write_large};
-use crate::store::repair::index;
+use crate::store::repair::index::{self, Pass};
 use crate::store::{Committer, Durability, Init, Store, StoreOptions, commit, engine};
 
 const KEYS: usize = 1_500;
@@ -72,7 +72,7 @@ fn a_migration_under_writes_survives_a_kill_after_every_page() {
             remove(&store, &(end + pages).to_string());
             drop(queue_large(&store, &format!("{end}-{pages}"), 10).expect("the store takes writes"));
         }
-        assert!(index::fill_page(&store.shared).expect("readable"));
+        assert!(index::fill_page(&store.shared, Pass::Repair).expect("readable"));
         let killed = place.as_killed();
         drop(store);
         (place, pages) = (killed, pages + 1);
@@ -148,7 +148,7 @@ fn a_batch_that_several_threads_write_counts_once_even_if_it_is_repeated() {
     let (shared, name) =
         (&store.shared, |n: u16| StorageKey::new(PartitionId(n % 8), key("").bucket(), &n.to_be_bytes()));
     let engine = shared.database.open().expect("open");
-    index::create_empty(&engine, &options).expect("writable");
+    index::create_empty(&engine, &options, ProtocolVersion::V19).expect("writable");
     shared.wants_index.store(true, Ordering::Relaxed);
     let take = || shared.queue.take_queued().expect("there are writes");
     drop(store.wipe(&Vec::from_iter((0..8).map(|n| name(n).part()))).expect("the store takes writes"));

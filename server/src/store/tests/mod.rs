@@ -10,6 +10,7 @@ mod group_commit;
 mod hints;
 mod index;
 mod memory;
+mod names;
 mod node_record;
 mod pages;
 mod purged;

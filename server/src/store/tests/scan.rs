@@ -93,7 +93,8 @@ fn a_range_has_the_keys_of_many_partitions_in_one_order() {
         let mut seen = Vec::new();
         loop {
             let (epoch, bucket, partitions) = (RingEpoch(1), BucketId(0), partitions.clone());
-            let request = RangeRequest { epoch, bucket, partitions, range, with_values: true, keys_max };
+            let request =
+                RangeRequest { epoch, bucket, partitions, range, with_values: true, keys_max, bytes_max: None };
             let page = store.range(&request.partitions, &request, 0).expect("readable");
             assert!(page.keys.len() <= keys_max as usize && page.refused.is_empty());
             seen.extend(page.keys.into_iter().map(|held| held.key));

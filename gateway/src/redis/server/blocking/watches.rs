@@ -17,7 +17,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use super::{Waiters, changed};
 use crate::redis::engine::Name;
 
-/// Most watches of single keys. Each keeps a request open at every node.
+/// Most watches of single keys. Each keeps a request open at the key's replicas.
 const KEYS_MAX: usize = WATCHES_MAX / 2;
 
 const TICK: Duration = Duration::from_secs(1);

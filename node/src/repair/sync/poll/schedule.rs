@@ -2,6 +2,9 @@
 //!
 //! A replica polls the nearest majority of each partition and one more peer, so that one failure interrupts no local
 //! read. Where it has no checkpoint to start from, it asks for a Merkle sync.
+//!
+//! A peer is polled only if a partition with recent reads needs that peer. The poll then covers all partitions that the
+//! two share, which costs little more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -91,22 +94,25 @@ fn due(
     peers.retain(|peer| node.is_up(*peer));
     // By powers of two, so that noise does not change the choice.
     peers.sort_by_cached_key(|peer| node.peers.distance(*peer).checked_ilog2());
-    let (mut due, mut is_any_missing) = (BTreeMap::<_, Vec<_>>::new(), false);
+    let (mut due, mut needed, mut missing) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new(), BTreeSet::new());
     for partition in layout.partitions().iter() {
         let Some(placed) = layout.of_part((logs.keyspace, partition)).filter(|it| takes_part(it, node.me())) else {
             continue;
         };
         let checkpoints = lock(&logs.part(partition).checkpoints);
+        let is_read = logs.part(partition).has_bounded_reads(now.tick, DEMAND_FOR);
         for peer in peers.iter().filter(|peer| takes_part(placed, **peer)).take(placed.homes.len() / 2 + 1) {
+            needed.extend(is_read.then_some(*peer));
             match checkpoints.get(peer).filter(|it| it.since == placed.since) {
                 Some(known) if known.age_max(now) >= age => {
                     due.entry(*peer).or_default().push((partition, known.clone()))
                 }
                 Some(_) => {}
-                None => is_any_missing = true,
+                None => _ = missing.insert(*peer),
             }
         }
     }
+    due.retain(|peer, _| needed.contains(peer));
     due.values_mut().for_each(|known| known.sort_by_key(|(_, it)| it.asked.tick));
-    (due, is_any_missing)
+    (due, !missing.is_disjoint(&needed))
 }

@@ -5,7 +5,7 @@ use quorate_protocol::api::range::Range;
 use quorate_protocol::api::collection::{Collection, Kind};
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::version::siblings::Writer;
-use quorate_protocol::{Actor, Body, Context, Dot, KeyEpoch, Version};
+use quorate_protocol::{Actor, Body, Context, Dot, KeyEpoch, KeyRecord, Version};
 use quorate_ring::Partitions;
 
 use super::*;
@@ -26,7 +26,7 @@ impl Draw {
 }
 
 fn key(number: u64) -> Bytes {
-    format!("{}:{number:03}", if number.is_multiple_of(3) { "order" } else { "user" }).into()
+    format!("{}:{number:03}", ["order", "user", "user:{1}", "user:{1}"][number as usize % 4]).into()
 }
 
 fn partition(key: &Bytes) -> PartitionId {
@@ -70,6 +70,8 @@ fn merged(held: &Held, key: &Bytes) -> Siblings {
 
 fn plan(range: &Range, level: Level, keys_max: u32, down: BTreeSet<NodeId>) -> ScanPlan {
     let partitions = range.partitions(Partitions::new(PARTITIONS).expect("a power of two"));
+    let mut by_homes = BTreeMap::<_, Vec<_>>::new();
+    partitions.into_iter().for_each(|partition| by_homes.entry(homes(partition)).or_default().push(partition));
     ScanPlan {
         order: range.end.order,
         finishes: false,
@@ -77,7 +79,7 @@ fn plan(range: &Range, level: Level, keys_max: u32, down: BTreeSet<NodeId>) -> S
         me: NodeId(1),
         level: level.into(),
         epoch: RingEpoch(1),
-        homes: partitions.into_iter().map(|partition| (partition, homes(partition))).collect(),
+        homes: by_homes.into_iter().collect(),
         preferred: (1..=5).map(NodeId).collect(),
         down,
         keys_max,
@@ -88,7 +90,7 @@ fn plan(range: &Range, level: Level, keys_max: u32, down: BTreeSet<NodeId>) -> S
 }
 
 /// What a node answers.
-fn answer(held: &BTreeMap<Bytes, Siblings>, partitions: &[PartitionId], range: &Range, keys_max: u32) -> HeldPage {
+fn answer(held: &BTreeMap<Bytes, Siblings>, partitions: &[PartitionId], range: &Range, limit: Limit) -> HeldPage {
     let (first, end) = range.bounds();
     let is_wanted = |key: &&Bytes| {
         partitions.contains(&partition(key)) && key[..] >= first[..] && end.as_ref().is_none_or(|end| key[..] < end[..])
@@ -97,7 +99,7 @@ fn answer(held: &BTreeMap<Bytes, Siblings>, partitions: &[PartitionId], range: &
     let mut keys = held.keys().filter(is_wanted).peekable();
     while let Some(key) = keys.next() {
         let record = KeyRecord { eventual: held[key].clone(), ..KeyRecord::default() };
-        let goes_on = page.push(HeldKey::new(partition(key), key.clone(), record, true, 0), &mut fill, keys_max);
+        let goes_on = page.push(HeldKey::new(partition(key), key.clone(), record, true, 0), &mut fill, limit);
         if !goes_on && keys.peek().is_some() {
             page.cut();
             break;
@@ -108,7 +110,7 @@ fn answer(held: &BTreeMap<Bytes, Siblings>, partitions: &[PartitionId], range: &
 
 /// Reads a page. The nodes in `fails` are down when asked, and responses arrive in any order.
 fn run(held: &Held, plan: ScanPlan, range: &Range, fails: &[NodeId], draw: &mut Draw) -> Result<ScanPage, Failure> {
-    let keys_max = plan.keys_max;
+    let has_timers = plan.hedge_after < u64::MAX;
     let mut scan = Scan::new(plan, Tick(0)).expect("a level for reads");
     let (mut inputs, mut out) = (vec![ScanInput::Start], Vec::new());
     loop {
@@ -120,15 +122,18 @@ fn run(held: &Held, plan: ScanPlan, range: &Range, fails: &[NodeId], draw: &mut 
                 ScanEffect::Ask { question, to, .. } if fails.contains(&to) => {
                     inputs.push(ScanInput::Held(question, Err(ReplicaStatus::Down)));
                 }
-                ScanEffect::Ask { question, to, partitions } => {
-                    inputs.push(ScanInput::Held(question, Ok(answer(&held[&to], &partitions, range, keys_max))));
+                ScanEffect::Ask { question, to, partitions, limit, behind } => {
+                    let range = Range { after: behind.or(range.after.clone()), ..range.clone() };
+                    inputs.push(ScanInput::Held(question, Ok(answer(&held[&to], &partitions, &range, limit))));
                 }
                 ScanEffect::Read(key) => {
                     let siblings = merged(held, &key);
                     let found = Found { is_hidden: false, has_value: siblings.has_value(), siblings, state: None };
                     inputs.push(ScanInput::Read(key, Ok(found)));
                 }
-                ScanEffect::SetTimer(Timer::Hedge, _) => inputs.push(ScanInput::Timer(Timer::Hedge)),
+                ScanEffect::SetTimer(timer @ (Timer::Hedge | Timer::Retry), _) if has_timers => {
+                    inputs.push(ScanInput::Timer(timer));
+                }
                 ScanEffect::SetTimer(..) => {}
                 ScanEffect::Finish(page) => return page,
             }
@@ -165,6 +170,30 @@ fn pages_show_what_reading_every_key_would() {
 }
 
 #[test]
+fn a_node_is_asked_for_its_share_of_the_page() {
+    let page = Limit::of_page(1_000);
+    assert_eq!(page.share(256, 256), page);
+    assert_eq!(page.share(16, 256), Limit { keys: 63 + 23 + 4, bytes: 96 << 10 });
+    assert_eq!(Limit::of_page(3).share(1, 4_096), Limit { keys: 3, bytes: 16 << 10 });
+}
+
+#[test]
+fn keys_of_one_tag_fill_a_page_although_their_replicas_have_small_shares() {
+    let mut held: Held = (1..=5).map(|node| (NodeId(node), BTreeMap::new())).collect();
+    for key in (0..2_000).map(|number| Bytes::from(format!("{{tag}}{number:04}"))) {
+        for replica in homes(partition(&key)).iter() {
+            held.get_mut(&replica).expect("a node").insert(key.clone(), written(1, Body::Value("v".into())));
+        }
+    }
+    for order in [[1, 2, 3, 4, 5], [5, 4, 3, 2, 1], [2, 4, 1, 5, 3], [3, 1, 5, 2, 4]] {
+        let (range, preferred) = (Range::default(), order.map(NodeId).into());
+        let plan = ScanPlan { hedge_after: u64::MAX, preferred, ..plan(&range, Level::Quorum, 1_000, BTreeSet::new()) };
+        let page = run(&held, plan, &range, &[], &mut Draw(1)).expect("all nodes answer");
+        assert!(page.keys.len() >= 500, "{} keys if {order:?} are preferred", page.keys.len());
+    }
+}
+
+#[test]
 fn each_node_is_asked_once_and_a_tag_costs_one_replica() {
     let asked = |prefix: &'static str, level| {
         let range = Range { prefix: prefix.into(), ..Range::default() };
@@ -188,7 +217,7 @@ fn a_scan_that_finishes_reads_a_key_only_if_it_is_undecided() {
         for (effect, n) in asked.iter().filter(|effect| matches!(effect, ScanEffect::Ask { .. })).zip(1..) {
             let ScanEffect::Ask { question, partitions, .. } = effect else { unreachable!() };
             let held = BTreeMap::from([(key.clone(), written(n, Body::Value("milk".into())))]);
-            let mut page = answer(&held, partitions, &range, 9);
+            let mut page = answer(&held, partitions, &range, Limit::of_page(9));
             page.keys[0].is_decided = is_decided || n == 2;
             scan.step(Tick(1), ScanInput::Held(*question, Ok(page)), &mut out);
         }
@@ -222,8 +251,8 @@ fn at_the_deadline_a_page_ends_with_the_last_key_that_is_known() {
     let mut reads = Vec::new();
     while let Some(effect) = out.pop() {
         match effect {
-            ScanEffect::Ask { question, to, partitions } => {
-                let page = answer(&held[&to], &partitions, &range, 100);
+            ScanEffect::Ask { question, to, partitions, limit, .. } => {
+                let page = answer(&held[&to], &partitions, &range, limit);
                 scan.step(Tick(1), ScanInput::Held(question, Ok(page)), &mut out);
             }
             ScanEffect::Read(key) => reads.push(key),
@@ -263,4 +292,17 @@ fn a_collection_that_has_expired_at_one_replica_is_not_decided() {
     let record = KeyRecord { eventual: Siblings::empty().replaced(&set, writer), ..KeyRecord::default() };
     let is_decided = |now_ms| HeldKey::new(PartitionId(0), "k".into(), record.clone(), true, now_ms).is_decided;
     assert_eq!((is_decided(99), is_decided(100)), (true, false));
+}
+
+#[test]
+fn only_the_partition_that_a_node_refuses_is_asked_of_another() {
+    let plan = plan(&Range::default(), Level::One, 100, BTreeSet::new());
+    let (mut scan, mut out) = (Scan::new(plan, Tick(0)).expect("a level"), Vec::new());
+    scan.step(Tick(0), ScanInput::Start, &mut out);
+    // Partitions 0 and 5 have the same replicas, and n1 is asked first.
+    let page = HeldPage { refused: vec![(PartitionId(5), Refusal::Damaged)], ..HeldPage::default() };
+    out.clear();
+    scan.step(Tick(1), ScanInput::Held(0, Ok(page)), &mut out);
+    let [ScanEffect::Ask { to, partitions, .. }] = &out[..] else { panic!("{out:?}") };
+    assert_eq!((*to, &partitions[..]), (NodeId(2), &[PartitionId(5)][..]));
 }

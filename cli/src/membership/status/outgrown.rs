@@ -1,0 +1,61 @@
+//! The warning of `status` for a cluster that has too few partitions to fill its nodes evenly.
+
+use std::collections::BTreeMap;
+
+use quorate_protocol::membership::layout::Regions;
+use quorate_ring::{Member, PlacementTable, Ring};
+
+/// How much of its share the fullest node may hold without a warning.
+const FULLEST_MAX: f64 = 1.15;
+
+/// The copies of partitions that each node needs to fill evenly.
+const COPIES_MIN: usize = 32;
+
+/// Warns if the ring gives some node too many copies of the partitions in `table`.
+pub(super) fn warning(ring: &Ring, regions: &Regions, table: &PlacementTable) -> Option<String> {
+    // Zones and regions of unequal size are no fault of the partitions.
+    let mut alike = BTreeMap::<_, Vec<&Member>>::new();
+    ring.members().iter().for_each(|it| alike.entry((regions.of(it.id), &it.zone)).or_default().push(it));
+    let (copies, weight) = (|it: &Member| table.load(it.id) as f64, |it: &Member| f64::from(it.weight.get()));
+    let shares = alike.values().flat_map(|members| {
+        let sum = |of: &dyn Fn(&Member) -> f64| members.iter().map(|it| of(it)).sum::<f64>();
+        let per_weight = sum(&copies) / sum(&weight);
+        members.iter().map(move |it| (it.id, copies(it), weight(it) * per_weight))
+    });
+    let is_crowded =
+        ring.members().len() * COPIES_MIN > usize::from(ring.partitions().count()) * usize::from(table.replicas());
+    let ratios = shares.filter(|(.., share)| *share >= 1.0).map(|(node, copies, share)| (node, copies / share));
+    let (node, ratio) = ratios.max_by(|a, b| a.1.total_cmp(&b.1)).filter(|it| is_crowded && it.1 > FULLEST_MAX)?;
+    Some(format!(
+        "{} nodes have outgrown the cluster's {} partitions: {node} holds {ratio:.2} times its share of the keys. Give \
+         every node that much room, or restore a backup into a new cluster with {} partitions",
+        ring.members().len(),
+        ring.partitions().count(),
+        (ring.members().len() * COPIES_MIN).div_ceil(table.replicas().into()).next_power_of_two(),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_ring::{NodeId, Partitions, RingEpoch, RingSpec};
+
+    use super::*;
+
+    fn warned(nodes: u64, partitions: u16) -> Option<String> {
+        let (members, partitions) = ((1..=nodes).map(NodeId).map(Member::new).collect(), Partitions::new(partitions));
+        let spec = RingSpec::new(RingEpoch(1), partitions.expect("a power of two"), members);
+        let ring = Ring::new(spec, [3]).expect("enough members");
+        warning(&ring, &Regions::default(), ring.table(3).expect("it was computed"))
+    }
+
+    #[test]
+    fn only_a_cluster_whose_nodes_fill_unevenly_is_warned() {
+        assert_eq!(
+            [(3, 256), (24, 256), (50, 2_048), (100, 4_096)].map(|(n, p)| warned(n, p)),
+            [None, None, None, None]
+        );
+        let (fifty, hundred) = (warned(50, 256).expect("too few"), warned(100, 256).expect("too few"));
+        assert!(fifty.contains("1.24 times") && fifty.ends_with("with 1024 partitions"), "{fifty}");
+        assert!(hundred.contains("1.30 times") && hundred.ends_with("with 2048 partitions"), "{hundred}");
+    }
+}
