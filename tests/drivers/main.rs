@@ -20,6 +20,7 @@
 //! | connections break in the middle of a request, processes end | `broken` |
 //! | all of it at random, judged by `quorate_checker` | `workload` |
 //! | Redis clients under random faults | `redis` |
+//! | the cluster has 30 nodes instead of 3 | `growth` |
 //!
 //! **What it rests on.** One thread runs a simulation. Nodes and clients take time from the runtime, whose clock is the
 //! simulation's, reach each other through `quorate_rpc::net::Network`, and commit in place. What threads of the system
@@ -44,6 +45,7 @@ mod cancellation;
 mod cluster;
 mod deadline;
 mod direct;
+mod growth;
 mod network;
 mod partition;
 mod redis;
