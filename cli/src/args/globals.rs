@@ -1,6 +1,7 @@
 //! Global options: the cluster, the login, the time-out and the output format.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -122,11 +123,7 @@ pub(crate) async fn connect(globals: &Globals, outcome: Option<Outcome>) -> Resu
         .await
         .map_err(|source| CliError::Connect { source, outcome })?;
     note_empty_region(&client, globals.region());
-    if let Some(zone) = globals.zone()?
-        && client.ring().members().iter().all(|member| member.zone.as_ref() != Some(&zone))
-    {
-        crate::output::note(format_args!("no node is in zone {zone}, so any replica is asked"));
-    }
+    globals.zone()?.into_iter().for_each(|zone| note_empty_zone(&client, &zone));
     Ok(client)
 }
 
@@ -135,6 +132,18 @@ pub(crate) fn note_empty_region(client: &Client, region: Option<Region>) {
     let regions = client.regions();
     if let Some(region) = region.filter(|it| !regions.nodes.is_empty() && regions.members(*it).count() == 0) {
         crate::output::note(format_args!("no node is in region {region}, so all replicas count as local"));
+    }
+}
+
+/// A mistyped zone would silently cost traffic between zones.
+fn note_empty_zone(client: &Client, zone: &Zone) {
+    let ring = client.ring();
+    let zones = BTreeSet::from_iter(ring.members().iter().filter_map(|member| member.zone.as_ref()));
+    if !zones.contains(zone) {
+        let known = Vec::from_iter(zones.iter().map(ToString::to_string)).join(", ");
+        let known =
+            if known.is_empty() { "the nodes have no zones".to_owned() } else { format!("the zones are {known}") };
+        crate::output::note(format_args!("no node is in zone {zone}, so any replica is asked; {known}"));
     }
 }
 

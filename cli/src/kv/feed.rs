@@ -117,8 +117,9 @@ pub(crate) async fn feed(command: &FeedCommand, globals: &Globals) -> Result<Exi
         };
         if page.events.iter().any(|it| matches!(it, FeedEvent::Reset(_))) && !std::mem::replace(&mut is_listing, true) {
             output::note(
-                "warning: the cursor has no position in some partitions, so all their keys are listed; to find the \
-                 deleted ones, a program needs the events `reset` and `listed` of --output json",
+                "warning: the feed cannot go on from the cursor in some partitions, as after a long pause or a clear \
+                 of the bucket, so all their keys are listed; to find the deleted ones, a program needs the events \
+                 `reset` and `listed` of --output json",
             );
         }
         print(&page, &mut lines, globals.output).map_err(|source| CliError::Stdout { source })?;

@@ -52,4 +52,6 @@ def test_reads_at_one_stay_in_the_zone_of_the_client(tmp_path):
                 shop.run("get", key, "--level=one", "--client-zone", zone)
             # On a busy machine another node may have answered first.
             assert shop.metric("quorate_requests_total", node) - before >= 16
-        assert "no node is in zone d" in shop.do("get key:1 --client-zone d")
+        said = shop.do("get key:1 --client-zone d")
+        assert "no node is in zone d" in said
+        assert "the zones are a, b, c" in said

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_protocol::membership::layout::Regions;
-use quorate_ring::{Member, PlacementTable, Ring};
+use quorate_ring::{Member, Partitions, PlacementTable, Ring};
 
 /// How much of its share the fullest node may hold without a warning.
 const FULLEST_MAX: f64 = 1.15;
@@ -17,27 +17,35 @@ pub(super) fn warning(ring: &Ring, regions: &Regions, table: &PlacementTable) ->
     let mut alike = BTreeMap::<_, Vec<&Member>>::new();
     ring.members().iter().for_each(|it| alike.entry((regions.of(it.id), &it.zone)).or_default().push(it));
     let (copies, weight) = (|it: &Member| table.load(it.id) as f64, |it: &Member| f64::from(it.weight.get()));
-    let shares = alike.values().flat_map(|members| {
+    let ratios = alike.values().flat_map(|members| {
         let sum = |of: &dyn Fn(&Member) -> f64| members.iter().map(|it| of(it)).sum::<f64>();
-        let per_weight = sum(&copies) / sum(&weight);
-        members.iter().map(move |it| (it.id, copies(it), weight(it) * per_weight))
+        let (per_weight, mean_weight) = (sum(&copies) / sum(&weight), sum(&weight) / members.len() as f64);
+        // A light node whose share is less than one copy has too much with any copy.
+        let counts = move |it: &&&Member| weight(it) * per_weight >= 1.0 || weight(it) >= mean_weight;
+        members
+            .iter()
+            .filter(counts)
+            .filter(|it| copies(it) > 0.0)
+            .map(move |it| (it.id, copies(it) / (weight(it) * per_weight)))
     });
     let is_crowded =
         ring.members().len() * COPIES_MIN > usize::from(ring.partitions().count()) * usize::from(table.replicas());
-    let ratios = shares.filter(|(.., share)| *share >= 1.0).map(|(node, copies, share)| (node, copies / share));
     let (node, ratio) = ratios.max_by(|a, b| a.1.total_cmp(&b.1)).filter(|it| is_crowded && it.1 > FULLEST_MAX)?;
+    let among = if alike.len() > 1 { " among the nodes of its zone" } else { "" };
+    let needed = (ring.members().len() * COPIES_MIN).div_ceil(table.replicas().into()).next_power_of_two();
     Some(format!(
-        "{} nodes have outgrown the cluster's {} partitions: {node} holds {ratio:.2} times its share of the keys. Give \
-         every node that much room, or restore a backup into a new cluster with {} partitions",
+        "{} nodes have outgrown the cluster's {} partitions: {node} gets {ratio:.2} times its share of the \
+         keys{among}. Plan that much disk space for every node, or restore a backup into a new cluster with \
+         {} partitions",
         ring.members().len(),
         ring.partitions().count(),
-        (ring.members().len() * COPIES_MIN).div_ceil(table.replicas().into()).next_power_of_two(),
+        needed.max(Partitions::default().count().into()),
     ))
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_ring::{NodeId, Partitions, RingEpoch, RingSpec};
+    use quorate_ring::{NodeId, RingEpoch, RingSpec};
 
     use super::*;
 
@@ -57,5 +65,7 @@ mod tests {
         let (fifty, hundred) = (warned(50, 256).expect("too few"), warned(100, 256).expect("too few"));
         assert!(fifty.contains("1.24 times") && fifty.ends_with("with 1024 partitions"), "{fifty}");
         assert!(hundred.contains("1.30 times") && hundred.ends_with("with 2048 partitions"), "{hundred}");
+        let seven = warned(7, 2).expect("one node holds nothing");
+        assert!(seven.contains("1.17 times") && seven.ends_with("with 256 partitions"), "{seven}");
     }
 }
