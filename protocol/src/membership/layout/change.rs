@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{
-    Clear, ClearRefusal, FeedChange, Group, Layout, Membership, Placed, Rebuild, RebuildRefusal, RegionChange,
+    Buckets, Clear, ClearRefusal, FeedChange, Group, Layout, Membership, Placed, Rebuild, RebuildRefusal, RegionChange,
     RegionRefusal, Site, UpgradeBlocker, possible,
 };
 use crate::admission::users::{AccessChange, AccessRefusal};
@@ -383,6 +383,13 @@ impl Layout {
                     next.place(group, homes);
                 }
             }
+            // Groups that were left out as unused are dated as if they had been there. A later date would make replicas
+            // take their keys for moved, and distrust what they remember of retried writes.
+            let buckets = Buckets::Keeping(bucket.replicas);
+            if self.version >= ProtocolVersion::V21 && !self.groups.contains_key(&buckets) {
+                let last_move = self.iter().map(|(_, placed)| placed.since).max().unwrap_or(next.epoch);
+                next.groups.get_mut(&buckets).into_iter().flatten().for_each(|placed| placed.since = last_move);
+            }
             next.buckets.insert(name().id(), BucketProperties { id: name().id(), ..bucket.clone() });
             next.drop_unused_groups(|buckets| self.groups.contains_key(buckets));
             next.begin_keyspace(name().id());
@@ -531,7 +538,6 @@ mod tests {
     use quorate_ring::{Member, PartitionId, Partitions, RingEpoch, RingSpec};
 
     use super::*;
-    use crate::membership::layout::Buckets;
     use crate::membership::rebalance::Rebalancer;
     use crate::replica::record::WriteMode;
     use crate::{Level, Options};
