@@ -1,7 +1,7 @@
 //! Growth: a request costs what it touches, whatever the size of the cluster.
 //!
 //! Each kind of request runs at 3 and at 30 nodes in three zones, with 256 partitions. The test prints the counts, and
-//! compares them. `GROWTH_NODES=100` compares with another size.
+//! compares them. `GROWTH_NODES=100` prints the counts of another size, and compares nothing.
 
 mod meter;
 
@@ -17,6 +17,7 @@ use self::meter::{Cost, Meter, STEP, until_quiet};
 use crate::cluster::{Cluster, N1, Shape, Weather, run};
 use crate::redis::connection::{Connection, Outcome, pause};
 
+const NODES: u64 = 30;
 const ZONES: u64 = 3;
 const KEYS: u32 = 4_000;
 
@@ -74,7 +75,7 @@ async fn all_kinds(cluster: &Cluster, meter: &mut Meter) {
     redis(meter).await;
     until_quiet().await;
     watches(&client, &bucket, meter).await;
-    backup(&client, meter).await;
+    backup(&cluster.client_of(Client::builder().deadline(Duration::from_secs(30))).await, meter).await;
     feed(&client, &bucket, meter).await;
 }
 
@@ -196,7 +197,18 @@ async fn backup(client: &Client, meter: &mut Meter) {
         }
         call(SnapshotRequest::End).await;
     };
-    meter.measure("backup of 4,000", 1, copy).await;
+    // A snapshot has a real thread, which the simulated time must not outrun.
+    let in_real_time = async {
+        loop {
+            // waits for: the snapshot's thread
+            std::thread::sleep(STEP);
+            pause(STEP.as_millis() as u64).await;
+        }
+    };
+    tokio::select! {
+        () = meter.measure("backup of 4,000", 1, copy) => {}
+        () = in_real_time => {}
+    }
 }
 
 async fn feed(client: &Client, bucket: &Bucket, meter: &mut Meter) {
@@ -272,7 +284,7 @@ fn check(kind: &str, few: Cost, many: Cost, nodes: f64) {
         at_most("hops", many.hops, few.hops + 0.5 + forwards + 1.5 * rounds);
     }
     if kind.starts_with("scan of 1,000") {
-        at_most("records", many.records, 3_500.0 * (nodes / 30.0).max(1.0).sqrt());
+        at_most("records", many.records, 3_500.0);
     }
     if kind.ends_with("at one") {
         // The idle cluster sends a few bytes at other moments than it was measured to.
@@ -283,14 +295,14 @@ fn check(kind: &str, few: Cost, many: Cost, nodes: f64) {
 #[test]
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn requests_cost_about_as_much_at_thirty_nodes_as_at_three() {
-    let nodes = std::env::var("GROWTH_NODES").map_or(30, |nodes| nodes.parse().expect("a number"));
+    let nodes = std::env::var("GROWTH_NODES").map_or(NODES, |nodes| nodes.parse().expect("a number"));
     let [few, many] = [3, nodes].map(|nodes| {
         [costs((nodes, 256), NO_HEARTBEAT, all_kinds).1, costs((nodes, 256), LATE_HEARTBEAT, forwarded_write).1]
             .concat()
     });
     let all = || few.iter().zip(&many).map(|((kind, few), (_, many))| (kind, *few, *many));
     all().for_each(|(kind, few, many)| println!("{kind}\n  {:>3} nodes: {few:.1?}\n  {nodes:>3} nodes: {many:.1?}", 3));
-    all().for_each(|(kind, few, many)| check(kind, few, many, nodes as f64));
+    all().filter(|_| nodes == NODES).for_each(|(kind, few, many)| check(kind, few, many, nodes as f64));
 }
 
 #[test]

@@ -38,7 +38,7 @@ def test_a_watch_follows_its_keys_to_new_nodes_without_listing_them_again(tmp_pa
         # On a busy machine a replica may answer too late for the first listing, or seem to have failed.
         assert sum(by_node(shop, "quorate_keys_scanned_total").values()) <= listed + len(KEYS) + 8
         for number in range(8):
-            shop.do(f"delete key:new{number}")
+            shop.do(f"del key:new{number}")
 
 
 def test_reads_at_one_stay_in_the_zone_of_the_client(tmp_path):
