@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use futures::future::try_join_all;
 use quorate_client::{Bucket, Client, Items, Level, ScopedLevel, Staleness, Update};
 use quorate_gateway::Harness;
 use quorate_protocol::api::snapshot::{Query, Selection, SnapshotId, SnapshotReply, SnapshotRequest};
@@ -23,6 +24,8 @@ const KEYS: u32 = 4_000;
 
 /// How often a small request is measured.
 const TIMES: u32 = 30;
+
+const BACKUP_ATTEMPTS: u32 = 10;
 
 /// No anti-entropy sync falls into a measurement, and no request is hedged. The heartbeat interval follows.
 const SETTINGS: &str = r#"
@@ -184,31 +187,43 @@ async fn watches(client: &Client, bucket: &Bucket, meter: &mut Meter) {
     assert_eq!(meter.sum(&["quorate_keys_scanned_total"]).await as u64, scanned as u64);
 }
 
+/// Reads all partitions of a snapshot, as a backup does. Returns whether every call was served.
+async fn copy(client: &Client, id: SnapshotId) -> bool {
+    let call = async |request| client.cluster_snapshot(N1, id, request).await;
+    let begun = call(SnapshotRequest::Begin { level: Level::Quorum, hold_micros: 1_000_000 }).await;
+    let Ok(SnapshotReply::Begun { layout, .. }) = begun else { return false };
+    let keyspace = layout.keyspace(client.topology().buckets[0].id).expect("the default bucket");
+    let page = |partition| call(SnapshotRequest::Read((keyspace, partition), Query::Page(Selection::After(None))));
+    let mut is_whole = true;
+    for partitions in Vec::from_iter(layout.partitions().iter()).chunks(4) {
+        is_whole = is_whole && try_join_all(partitions.iter().copied().map(page)).await.is_ok();
+    }
+    call(SnapshotRequest::End).await.is_ok() && is_whole
+}
+
+/// A snapshot has a real thread and real time limits. So the simulated time must not outrun the real one, and on a
+/// busy machine the measurement may have to be made again.
 async fn backup(client: &Client, meter: &mut Meter) {
-    let copy = async |number: u32| {
-        let call =
-            async |request| client.cluster_snapshot(N1, SnapshotId(number.into()), request).await.expect("served");
-        let begin = SnapshotRequest::Begin { level: Level::Quorum, hold_micros: 1_000_000 };
-        let SnapshotReply::Begun { layout, .. } = call(begin).await else { panic!("it has begun") };
-        let keyspace = layout.keyspace(client.topology().buckets[0].id).expect("the default bucket");
-        let page = |partition| call(SnapshotRequest::Read((keyspace, partition), Query::Page(Selection::After(None))));
-        for partitions in Vec::from_iter(layout.partitions().iter()).chunks(4) {
-            futures::future::join_all(partitions.iter().copied().map(page)).await;
-        }
-        call(SnapshotRequest::End).await;
-    };
-    // A snapshot has a real thread, which the simulated time must not outrun.
-    let in_real_time = async {
+    let in_real_time = async || {
         loop {
             // waits for: the snapshot's thread
             std::thread::sleep(STEP);
             pause(STEP.as_millis() as u64).await;
         }
     };
-    tokio::select! {
-        () = meter.measure("backup of 4,000", 1, copy) => {}
-        () = in_real_time => {}
+    for attempt in 0..BACKUP_ATTEMPTS {
+        let mut is_served = true;
+        let work = async |number: u32| is_served &= copy(client, SnapshotId((2 * attempt + number).into())).await;
+        tokio::select! {
+            () = meter.measure("backup of 4,000", 1, work) => {}
+            () = in_real_time() => {}
+        }
+        if is_served {
+            return;
+        }
+        meter.costs.pop();
     }
+    panic!("no backup has succeeded");
 }
 
 async fn feed(client: &Client, bucket: &Bucket, meter: &mut Meter) {
