@@ -229,12 +229,17 @@ async fn backup(client: &Client, meter: &mut Meter) {
 async fn feed(client: &Client, bucket: &Bucket, meter: &mut Meter) {
     client.enable_feed("default", Duration::from_secs(3_600)).await.expect("enabled");
     let mut cursor = bucket.feed().skip_existing().page().await.expect("a page").cursor;
-    let consume = async |number| {
+    let mut consume = async |number| {
         bucket.put(key(number), vec![10; 100]).await.expect("written");
         let page = bucket.feed().after(cursor.clone()).page().await.expect("a page");
         assert!(page.is_up_to_date && !page.events.is_empty());
         cursor = page.cursor;
     };
+    // The first pages bring the new layout to the nodes, and their checkpoints to the cursor.
+    for number in 100..110 {
+        consume(number).await;
+    }
+    until_quiet().await;
     meter.measure("put and its page of the feed", 10, consume).await;
     let (within, key) = ("within:2s".parse::<ScopedLevel>().expect("a level"), key(1));
     let is_alone = async || {

@@ -307,17 +307,6 @@ impl Layout {
         self.groups.len() > before
     }
 
-    /// Since version 21, removes the groups of the replica counts that no bucket has, unless `is_kept`. They would be
-    /// seven eighths of the layout. One set of groups stays in any case, because it has the number of partitions.
-    fn drop_unused_groups(&mut self, is_kept: impl Fn(&Buckets) -> bool) {
-        if self.version >= ProtocolVersion::V21 && !self.buckets.is_empty() {
-            let is_needed = |replicas: u8| replicas == 0 || self.buckets.values().any(|it| it.replicas == replicas);
-            self.groups.retain(|buckets, _| {
-                !matches!(buckets, Buckets::Keeping(replicas) if !is_needed(*replicas)) || is_kept(buckets)
-            });
-        }
-    }
-
     /// Builds a layout with these groups. Groups of the same buckets must come in the order of their partitions.
     pub fn of_groups(epoch: RingEpoch, homes: impl IntoIterator<Item = (Group, PreferenceList)>) -> Self {
         let mut groups: BTreeMap<Buckets, Vec<Placed>> = BTreeMap::new();
@@ -455,13 +444,6 @@ impl Layout {
             register::BUCKET => Group { partition, ..Group::OF_LAYOUT },
             keyspace => self.group(self.bucket_in(keyspace)?, partition),
         })
-    }
-
-    /// Returns the placements of all partitions of a keyspace, in their order. Empty if there is no such keyspace.
-    #[must_use]
-    pub fn of_keyspace(&self, keyspace: BucketId) -> &[Placed] {
-        let buckets = self.bucket_in(keyspace).map(|bucket| self.group(bucket, PartitionId(0)).buckets);
-        buckets.and_then(|buckets| self.groups.get(&buckets)).map_or(&[], Vec::as_slice)
     }
 
     /// How many copies there are to be of a group's keys; 0 for the layout itself.

@@ -29,11 +29,11 @@ pub(super) async fn until_quiet() {
 /// What all nodes together have done.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cost {
-    /// Between nodes. A request and its answer are two.
+    /// The messages between nodes. A request and its answer are two.
     pub(super) messages: f64,
-    /// Of those messages.
+    /// The bytes of the messages between nodes.
     pub(super) bytes: f64,
-    /// Of messages between two zones. The test's clients are in the zone of n1.
+    /// The bytes of the messages between two zones. The test's clients are in the zone of n1.
     pub(super) bytes_across_zones: f64,
     /// The records that replicas have read for scans, and the requests to other replicas.
     pub(super) records: f64,

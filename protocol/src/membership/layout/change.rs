@@ -398,6 +398,17 @@ impl Layout {
         Ok(self.after(add).expect("it is new"))
     }
 
+    /// Since version 21, removes the groups of the replica counts that no bucket has, unless `is_kept`. They would be
+    /// seven eighths of the layout. One set of groups stays in any case, because it has the number of partitions.
+    pub(super) fn drop_unused_groups(&mut self, is_kept: impl Fn(&Buckets) -> bool) {
+        if self.version >= ProtocolVersion::V21 && !self.buckets.is_empty() {
+            let is_needed = |replicas: u8| replicas == 0 || self.buckets.values().any(|it| it.replicas == replicas);
+            self.groups.retain(|buckets, _| {
+                !matches!(buckets, Buckets::Keeping(replicas) if !is_needed(*replicas)) || is_kept(buckets)
+            });
+        }
+    }
+
     /// Returns, while members change, the ring without the members that hold nothing yet, if the others can keep
     /// `copies` copies. A new bucket begins on this ring, since a node that has just joined may be unreachable.
     fn ring_of_replicas(&self, copies: u8) -> Option<Ring> {

@@ -16,11 +16,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{BUCKETS_MAX, BucketRefusal, Buckets, Layout, LayoutRefusal};
+use super::{BUCKETS_MAX, BucketRefusal, Buckets, Layout, LayoutRefusal, Placed};
 use crate::{BucketId, BucketName, BucketProperties, ProtocolVersion};
 
 /// A request to drop all keys of a bucket.
@@ -107,6 +107,13 @@ impl Layout {
     pub fn bucket_in(&self, keyspace: BucketId) -> Option<&BucketProperties> {
         let bucket = self.buckets.get(self.keyspaces.owners.get(&keyspace).unwrap_or(&keyspace))?;
         (self.keyspace_of(bucket) == keyspace).then_some(bucket)
+    }
+
+    /// Returns the placements of all partitions of a keyspace, in their order. Empty if there is no such keyspace.
+    #[must_use]
+    pub fn of_keyspace(&self, keyspace: BucketId) -> &[Placed] {
+        let buckets = self.bucket_in(keyspace).map(|bucket| self.group(bucket, PartitionId(0)).buckets);
+        buckets.and_then(|buckets| self.groups.get(&buckets)).map_or(&[], Vec::as_slice)
     }
 
     /// Whether a keyspace was in use, and never will be again. False for one of a later layout.
