@@ -79,7 +79,7 @@ async fn all_kinds(cluster: &Cluster, meter: &mut Meter) {
     until_quiet().await;
     watches(&client, &bucket, meter).await;
     backup(&cluster.client_of(Client::builder().deadline(Duration::from_secs(30))).await, meter).await;
-    feed(&client, &bucket, meter).await;
+    feed(cluster, &client, &bucket, meter).await;
 }
 
 async fn points(bucket: &Bucket, meter: &mut Meter) {
@@ -226,16 +226,21 @@ async fn backup(client: &Client, meter: &mut Meter) {
     panic!("no backup has succeeded");
 }
 
-async fn feed(client: &Client, bucket: &Bucket, meter: &mut Meter) {
+async fn feed(cluster: &Cluster, client: &Client, bucket: &Bucket, meter: &mut Meter) {
     client.enable_feed("default", Duration::from_secs(3_600)).await.expect("enabled");
     let mut cursor = bucket.feed().skip_existing().page().await.expect("a page").cursor;
+    // Two nodes send each other the new layout until they have exchanged a message. Heartbeats do that within a second,
+    // but this cluster has none. So each node builds one page.
+    for node in cluster.nodes() {
+        cursor = bucket.clone().via(node).feed().after(cursor).page().await.expect("a page").cursor;
+    }
     let mut consume = async |number| {
         bucket.put(key(number), vec![10; 100]).await.expect("written");
         let page = bucket.feed().after(cursor.clone()).page().await.expect("a page");
         assert!(page.is_up_to_date && !page.events.is_empty());
         cursor = page.cursor;
     };
-    // The first pages bring the new layout to the nodes, and their checkpoints to the cursor.
+    // The first pages bring the replicas' checkpoints to the cursor.
     for number in 100..110 {
         consume(number).await;
     }
