@@ -13,6 +13,7 @@
 //! | manifests, lint settings, one build for binary and tests, what the client brings | `manifests.rs` |
 //! | links of pages, and the tests that they name | `links.rs` |
 //! | lists of levels that cannot be made from their table | `levels.rs` |
+//! | the manual's list of what needs a finalised upgrade | `versions.rs` |
 //! | the lengths of README and the Manual, the tables of contents | `pages.rs` |
 //! | what all of them read: the files, and Rust without comments and strings | `tree.rs`, `source.rs` |
 //!
@@ -32,12 +33,13 @@ mod tidy {
     pub(crate) mod sizes;
     pub(crate) mod source;
     pub(crate) mod tree;
+    pub(crate) mod versions;
     pub(crate) mod words;
 }
 
 use tidy::imports::Graph;
 use tidy::tree::{Tree, Violation};
-use tidy::{imports, levels, links, manifests, node, pages, redis, sizes, words};
+use tidy::{imports, levels, links, manifests, node, pages, redis, sizes, versions, words};
 
 /// Fails with one line per violation.
 #[track_caller]
@@ -166,4 +168,9 @@ fn links_lead_to_files_and_name_tests_that_are_there() {
 #[test]
 fn every_list_of_levels_follows_their_table() {
     none(&levels::unlisted(&quorate_protocol::quorum::ladder::LEVELS));
+}
+
+#[test]
+fn the_manual_lists_what_the_version_gates_withhold() {
+    none(&versions::unlisted(include_str!("../docs/manual/upgrade.md")));
 }

@@ -356,9 +356,9 @@ impl Client {
     /// # Errors
     /// As [`Client::status_of`].
     pub async fn activity_of(&self, node: NodeId) -> Result<Option<Result<Activity, Failure>>, Error> {
-        let ask = async |channel: Arc<Channel>, left| match channel.version < ProtocolVersion::V20 {
-            true => Ok(None),
-            false => channel.calls.activity(call_context(left)).await.map(Some),
+        let ask = async |channel: Arc<Channel>, left| match channel.version.has_activity() {
+            true => channel.calls.activity(call_context(left)).await.map(Some),
+            false => Ok(None),
         };
         self.ask(Verb::Status, node, ask).await
     }
@@ -382,9 +382,9 @@ impl Client {
     /// # Errors
     /// As [`Client::status_of`].
     pub async fn view_of(&self, node: NodeId) -> Result<Option<View>, Error> {
-        let ask = async |channel: Arc<Channel>, left| match channel.version < ProtocolVersion::V21 {
-            true => Ok(None),
-            false => channel.calls.view(call_context(left)).await,
+        let ask = async |channel: Arc<Channel>, left| match channel.version.has_node_reports() {
+            true => channel.calls.view(call_context(left)).await,
+            false => Ok(None),
         };
         self.ask(Verb::Status, node, ask).await
     }
@@ -394,9 +394,9 @@ impl Client {
     /// # Errors
     /// As [`Client::status_of`].
     pub async fn links_of(&self, node: NodeId) -> Result<Option<LinkReport>, Error> {
-        let ask = async |channel: Arc<Channel>, left| match channel.version < ProtocolVersion::V21 {
-            true => Ok(None),
-            false => channel.calls.links(call_context(left)).await.map(Some),
+        let ask = async |channel: Arc<Channel>, left| match channel.version.has_node_reports() {
+            true => channel.calls.links(call_context(left)).await.map(Some),
+            false => Ok(None),
         };
         self.ask(Verb::Status, node, ask).await
     }
@@ -407,9 +407,9 @@ impl Client {
     /// # Errors
     /// As [`Client::status_of`]. The answer may be a refusal, too.
     pub async fn diagnostics_of(&self, node: NodeId) -> Result<Option<Result<Diagnostics, Failure>>, Error> {
-        let ask = async |channel: Arc<Channel>, left| match channel.version < ProtocolVersion::V21 {
-            true => Ok(None),
-            false => channel.calls.diagnostics(call_context(left)).await.map(Some),
+        let ask = async |channel: Arc<Channel>, left| match channel.version.has_node_reports() {
+            true => channel.calls.diagnostics(call_context(left)).await.map(Some),
+            false => Ok(None),
         };
         self.ask(Verb::Status, node, ask).await
     }
@@ -448,9 +448,9 @@ impl Client {
     /// # Errors
     /// As [`Client::status_of`].
     pub async fn audit_restore(&self, node: NodeId, what: &str, is_done: bool) -> Result<bool, Error> {
-        let ask = async |channel: Arc<Channel>, left| match channel.version < ProtocolVersion::V21 {
-            true => Ok(false),
-            false => channel.calls.audit_restore(call_context(left), what.to_owned(), is_done).await.map(|()| true),
+        let ask = async |channel: Arc<Channel>, left| match channel.version.audits_restores() {
+            true => channel.calls.audit_restore(call_context(left), what.to_owned(), is_done).await.map(|()| true),
+            false => Ok(false),
         };
         self.ask(Verb::Status, node, ask).await
     }

@@ -33,7 +33,6 @@ use serde::{Deserialize, Serialize};
 
 pub use self::minting::{Basis, Edit, Mint, Minted, Retry, Seen, TooManySiblings, mint, needs_fresh_epoch};
 use crate::defect::Defect;
-use crate::membership::protocol_version::ProtocolVersion;
 use crate::notes::{Mark, Notes};
 use crate::options::Options;
 use crate::paxos;
@@ -337,7 +336,7 @@ pub fn apply(
     }
     match request {
         ReplicaRequest::Read { strict: Some(_) } | ReplicaRequest::QuorumRead { .. }
-            if partition.version >= ProtocolVersion::V19 && record.may_hide_write(options) =>
+            if partition.version.marks_undecided() && record.may_hide_write(options) =>
         {
             ReplicaReply::Undecided { siblings: record.eventual.clone() }
         }

@@ -315,7 +315,7 @@ impl Running {
     /// The other members that are up, and take messages for their gateways.
     pub fn gateway_peers(&self) -> Vec<NodeId> {
         let mut peers = self.layout().others(self.id());
-        peers.retain(|peer| self.0.server.node.version_with(*peer) >= Some(ProtocolVersion::V19));
+        peers.retain(|peer| self.0.server.node.version_with(*peer).is_some_and(ProtocolVersion::has_gateway_messages));
         peers.into_iter().collect()
     }
 
@@ -323,7 +323,7 @@ impl Running {
     pub fn ask_gateway(&self, peer: NodeId, message: Bytes, within: Duration) -> BoxFuture<'_, Option<Bytes>> {
         Box::pin(async move {
             let node = &self.0.server.node;
-            node.version_with(peer).filter(|version| *version >= ProtocolVersion::V19)?;
+            node.version_with(peer).filter(|version| version.has_gateway_messages())?;
             let response =
                 node.env.ask(peer, TaskRequest::Gateway(message), node.stretched(within.as_micros() as u64)).await;
             if let Ok(TaskResponse::Gateway(answer)) = response { Some(answer) } else { None }

@@ -700,7 +700,7 @@ impl World {
     /// members, or that have no data directory and cannot be rebuilt.
     pub(crate) fn away(&self) -> BTreeSet<NodeId> {
         let is_away = |node: &Node| match self.empty.contains_key(&node.id) {
-            true => self.layout().version() < ProtocolVersion::V19 || self.layout().is_given_up(node.id),
+            true => !self.layout().version().has_rebuilds() || self.layout().is_given_up(node.id),
             false => matches!(node.state, State::Damaged | State::Outside) || node.is_quarantined(),
         };
         self.nodes.values().filter(|node| is_away(node)).map(|node| node.id).collect()

@@ -3,7 +3,6 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_client::Client;
-use quorate_protocol::ProtocolVersion;
 use quorate_protocol::admission::users::{AccessChange, Digest, TOKENS_MAX, UserName, token};
 use quorate_protocol::membership::layout::{Layout, LayoutChange};
 use serde_json::json;
@@ -52,7 +51,7 @@ pub(super) async fn make(
     lifetime: Option<Duration>,
     output: Output,
 ) -> Result<(), CliError> {
-    if lifetime.is_some() && before.version() < ProtocolVersion::V21 {
+    if lifetime.is_some() && !before.version().has_expiring_tokens() {
         return Err(CliError::usage(TokenError::NoExpiry));
     }
     let (secret, now_s) = (format!("{name}.{}", random_digits()), now_s(client));

@@ -17,7 +17,7 @@ use quorate_backup::{Archive, ArchiveError, FORMAT, Manifest, compaction};
 use quorate_client::{Client, Outline, Reason};
 use quorate_protocol::api::snapshot::HOLD_MICROS_MAX;
 use quorate_protocol::membership::layout::{Layout, Regions};
-use quorate_protocol::{BucketName, Level, ProtocolVersion};
+use quorate_protocol::{BucketName, Level};
 use quorate_ring::NodeId;
 use tokio::time::sleep;
 
@@ -76,7 +76,7 @@ async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifes
     let manager = operator(globals).await?;
     let (node, layout) = newest(&manager).await?;
     // From version 21 on, the right backup:* is enough. Its holder sees the users only in a snapshot.
-    if layout.version() < ProtocolVersion::V21 && layout.access().users.is_empty() {
+    if !layout.version().has_backup_right() && layout.access().users.is_empty() {
         return Err(BackupError::NoRight.into());
     }
     let mut patient = globals.clone();
@@ -100,11 +100,11 @@ async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifes
     if let Some(base) = &mut base {
         compaction::run(archive, base, number).await?;
     }
-    let manifest = if layout.version() < ProtocolVersion::V19 {
+    let manifest = if !layout.version().has_snapshots() {
         let Some(scanned) =
             by_scan(archive, &client, empty(archive, &client, &layout, number), base, how.level).await?
         else {
-            if newest(&operator(globals).await?).await?.1.version() < ProtocolVersion::V19 {
+            if !newest(&operator(globals).await?).await?.1.version().has_snapshots() {
                 return Err(CliError::usage(Reason::NoCollection));
             }
             output::note("the cluster has left version 18 meanwhile: the backup begins again");
@@ -242,7 +242,7 @@ async fn by_snapshots(
 /// Returns the buckets of which some partition has no majority. Returns `None` unless a backup can do without those
 /// buckets.
 async fn unavailable_buckets(client: &Client) -> Option<Vec<BucketName>> {
-    let (_, layout) = newest(client).await.ok().filter(|(_, it)| it.version() >= ProtocolVersion::V20)?;
+    let (_, layout) = newest(client).await.ok().filter(|(_, it)| it.version().spares_lost_buckets())?;
     let down = not_serving(client, &layout).await;
     let unavailable = layout.buckets().values().filter(|bucket| !layout.loss(bucket, &down).most.is_empty());
     let names = Vec::from_iter(unavailable.map(|bucket| bucket.name.clone()));

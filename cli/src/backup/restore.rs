@@ -126,7 +126,7 @@ pub(super) async fn run(
 
 /// Returns the layout change that gives a restored bucket its change feed, if the cluster can have feeds.
 pub(super) fn feed_of(bucket: &BucketName, keep_ms: u64, layout: &Layout) -> Option<LayoutChange> {
-    if layout.version() < ProtocolVersion::V20 {
+    if !layout.version().has_feeds() {
         note(format_args!("bucket {bucket} gets no change feed: that needs `quorate upgrade finalize`"));
         return None;
     }
@@ -222,7 +222,7 @@ pub(super) async fn write(
             next.take_if(|it| it.name.0 == bucket && records.len() < BATCH_RECORDS && bytes < BATCH_BYTES)
         {
             next = reader.find_map(&pick).await?;
-            if version >= ProtocolVersion::V19 && entry.values.iter().any(collections::is_large) {
+            if version.has_pages() && entry.values.iter().any(collections::is_large) {
                 collections::restore(&reader.archive, &putters[&bucket], &entry).await?;
                 count += u64::from(written.large.insert((bucket, entry.name.2)));
                 continue;
@@ -313,7 +313,7 @@ fn lasting(mut entry: Entry) -> Entry {
 
 /// The users and quotas as this cluster can keep them.
 fn fitted_access(manifest: &Manifest, layout: &Layout) -> Access {
-    if layout.version() >= ProtocolVersion::V21 {
+    if layout.version().has_backup_right() {
         return manifest.whole_access();
     }
     for name in &manifest.backup_users {

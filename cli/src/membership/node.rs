@@ -15,7 +15,6 @@ use clap::{Args, Subcommand};
 use futures::future::join_all;
 use quorate_client::{Client, ClientBuilder};
 use quorate_config::{Address, Config};
-use quorate_protocol::ProtocolVersion;
 use quorate_protocol::membership::layout::{
     Layout, LayoutChange, MemberChange, MemberRefusal, Membership, RECOVERY_JUMP_MIN, Rebuild, Site,
 };
@@ -316,7 +315,7 @@ async fn readmit(client: &Client, node: NodeId, secret: &Secret, output: Output)
     let rebuild = |layout: &Layout| {
         let address = layout.members().get(&node).map(|site| site.address.clone()).unwrap_or_default();
         match layout.is_going(node) && layout.is_given_up(node) {
-            true if layout.version() < ProtocolVersion::V20 => Err(MemberRefusal::WasMember { node }.into()),
+            true if !layout.version().lets_ids_return() => Err(MemberRefusal::WasMember { node }.into()),
             true => Ok(LayoutChange::Rebuild(Rebuild { node, address, claim: rand::random() })),
             false if layout.is_given_up(node) && layout.generation(node) == Default::default() => {
                 Err(MemberRefusal::NoMember { node }.into())

@@ -15,7 +15,7 @@ use quorate_protocol::api::feed::{
 };
 use quorate_protocol::api::range::Range;
 use quorate_protocol::client::retry::Nature;
-use quorate_protocol::{Attempt, Level, ProtocolVersion, Scope, ScopedLevel};
+use quorate_protocol::{Attempt, Level, Scope, ScopedLevel};
 use quorate_ring::PartitionId;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -316,9 +316,9 @@ impl Request for NextPage {
 
     async fn call(self, channel: &Channel, left: Duration) -> CallResult<Self::Reply> {
         // A cluster with a node below version 20 has no feeds.
-        if channel.version < ProtocolVersion::V20 {
+        if !channel.version.has_feeds() {
             Ok(Ok(None))
-        } else if channel.version < ProtocolVersion::V21 {
+        } else if !channel.version.has_witnesses() {
             let page = channel.calls.feed(call_context(left), self.0).await?;
             Ok(page.map(|page| page.map(|page| (page, Freshness::default()))))
         } else {

@@ -20,7 +20,7 @@ use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::version::siblings::Writer;
-use quorate_protocol::{Access, Attempt, Level, ProtocolVersion, Scope, ScopedLevel, Siblings};
+use quorate_protocol::{Access, Attempt, Level, Scope, ScopedLevel, Siblings};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Paging, QueryReply, QueryRequest, ReadReply, ReadRequest};
 use tarpc::client::RpcError;
@@ -257,7 +257,7 @@ impl Request for QueryRequest {
     }
 
     async fn call(self, channel: &Channel, left: Duration) -> CallResult<Self::Reply> {
-        if channel.version < ProtocolVersion::V19 {
+        if !channel.version.has_pages() {
             return Ok(self.read.call(channel, left).await?.map(|read| Some(answer_here(read, &self.steps))));
         }
         let is_pinned = matches!(self.paging, Paging::Next(_));

@@ -389,7 +389,7 @@ impl Request for ScanRequest {
     }
 
     fn check_version(&self, version: ProtocolVersion) -> Result<(), Reason> {
-        if self.range.has_end() && version < ProtocolVersion::V20 { Err(TOO_OLD) } else { Ok(()) }
+        if self.range.has_end() && !version.has_range_ends() { Err(TOO_OLD) } else { Ok(()) }
     }
 
     fn receipt(reply: &ScanReply) -> Option<&Receipt> {

@@ -50,8 +50,5 @@ impl Stub for Calls {
 }
 
 fn traced(request: KeyValueRequest, version: ProtocolVersion) -> KeyValueRequest {
-    TraceParent::current()
-        .filter(|_| version >= ProtocolVersion::V20)
-        .into_iter()
-        .fold(request, KeyValueRequest::traced)
+    TraceParent::current().filter(|_| version.has_traces()).into_iter().fold(request, KeyValueRequest::traced)
 }

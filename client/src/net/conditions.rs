@@ -3,7 +3,6 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_protocol::ProtocolVersion;
 use quorate_protocol::client::deadlines::{DEFAULT_MICROS, stretched};
 use quorate_rpc::kv::LinkReport;
 use tokio::time::timeout;
@@ -59,7 +58,7 @@ impl Conditions {
 
 /// Asks a node for its report. A node of an earlier release has none.
 pub(crate) async fn ask(channel: &Channel, within: Duration) -> Option<LinkReport> {
-    if channel.version < ProtocolVersion::V21 {
+    if !channel.version.has_node_reports() {
         return None;
     }
     timeout(within, channel.calls.links(call_context(within))).await.ok()?.ok()

@@ -3,7 +3,6 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use quorate_protocol::ProtocolVersion;
 use quorate_protocol::client::cluster_time::TimeEstimate;
 use quorate_rpc::kv::TimeBounds;
 use tokio::time::timeout;
@@ -42,7 +41,7 @@ impl ClusterTime {
     /// Asks a node for new bounds. Without an answer, the old ones stay.
     pub(crate) async fn ask(&self, channel: &Channel, within: Duration) {
         let sent = self.clock.now();
-        if channel.version >= ProtocolVersion::V19
+        if channel.version.has_cluster_time()
             && let Ok(Ok(Some(bounds))) = timeout(within, channel.calls.time(call_context(within))).await
         {
             self.known.lock().hear((bounds.earliest_ms, bounds.latest_ms), [sent, self.clock.now()]);

@@ -5,7 +5,6 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use quorate_client::{Body, Bucket, OpId, content_of_command};
-use quorate_protocol::ProtocolVersion;
 use quorate_protocol::bounded::at_most;
 use quorate_protocol::client::idempotency;
 use quorate_protocol::limits::{COMMAND_ENTRIES_MAX, STEPS_MAX, VALUE_BYTES_MAX};
@@ -180,7 +179,7 @@ pub(super) fn name(request: &ApiRequest, words: &[Bytes]) -> Result<Option<Idemp
     let Some(key) = request.head.header::<String>("idempotency-key")? else { return Ok(None) };
     // Until every node does the same, a repeat must get the id that a node of an earlier release gives it.
     let goes_by_meaning =
-        key.parse::<OpId>().is_err() && request.gateway().node.layout().version() >= ProtocolVersion::V21;
+        key.parse::<OpId>().is_err() && request.gateway().node.layout().version().has_ids_by_meaning();
     let meaning = || match words {
         [verb, key, tail] if verb.eq_ignore_ascii_case(b"append") => {
             Some(idempotency::words([&b"append"[..], key, tail]))

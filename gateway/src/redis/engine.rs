@@ -114,7 +114,7 @@ impl Gateway {
             scripts: scripts::Scripts::new(),
             changing_layout: Default::default(),
             coalescing: Default::default(),
-            recent: recent::Recent::new(node.layout().version() < ProtocolVersion::V19),
+            recent: recent::Recent::new(!node.layout().version().marks_undecided()),
             cursors: Cache::new(),
             entry_cursors: Cache::new(),
             addresses: Cached::default(),
@@ -171,9 +171,9 @@ impl Gateway {
         Ok(())
     }
 
-    /// Whether the cluster keeps large collections in pages.
-    pub(crate) fn has_pages(&self) -> bool {
-        self.node.layout().version() >= ProtocolVersion::V19
+    /// The cluster version, which says what features the cluster has.
+    pub(crate) fn version(&self) -> ProtocolVersion {
+        self.node.layout().version()
     }
 
     /// An argument that has to be an index of `redis.buckets`.

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_protocol::ProtocolVersion;
 use quorate_protocol::membership::identity::{IdentityCheck, Verdict};
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::replica::Refusal;
@@ -97,7 +96,7 @@ impl<E: Env> Node<E> {
         let (layout, me) = (self.layout(), self.me());
         let is_gone = layout.is_going(me) && layout.is_given_up(me);
         // An older binary would continue its key epochs after a crash.
-        if layout.version() >= ProtocolVersion::V20 && !is_gone && !self.identity.was_refused {
+        if layout.version().serves_alone() && !is_gone && !self.identity.was_refused {
             self.identity.update(IdentityCheck::serve_alone);
         }
     }

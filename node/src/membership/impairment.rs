@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 
 use futures::future::{join, join_all};
-use quorate_protocol::{Defect, ProtocolVersion, Tick};
+use quorate_protocol::{Defect, Tick};
 use quorate_ring::NodeId;
 
 use super::distance::NEAR_MICROS_MAX;
@@ -166,7 +166,7 @@ async fn compare_with_peers(node: &Node<impl Env>) -> BTreeSet<NodeId> {
     let (layout, missed) = (node.layout(), missed_by(node, node.me()));
     let (mut reached, suspects): (Vec<_>, Vec<_>) =
         layout.active_others(node.me()).into_iter().partition(|peer| reaches_well(node, *peer));
-    if suspects.is_empty() || layout.version() < ProtocolVersion::V21 {
+    if suspects.is_empty() || !layout.version().has_node_reports() {
         return BTreeSet::new();
     }
     // Each node asks the peers that follow its own id, so that the questions of a large cluster are spread.

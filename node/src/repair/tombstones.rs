@@ -16,7 +16,7 @@ use quorate_protocol::paxos::Past;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::version::hlc::AHEAD_MS_MAX;
-use quorate_protocol::{BucketId, Context, KeyRecord, Options, ProtocolVersion, Tick};
+use quorate_protocol::{BucketId, Context, KeyRecord, Options, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use super::sync::ask_sums;
@@ -58,7 +58,7 @@ impl Purger {
         let every = node.settings.timing.compare_every;
         let until = node.now().after(every);
         let (first, with_expired) = self.left.take().unwrap_or((0, began >= self.expired_due));
-        if with_expired && node.disk.directory_version() < ProtocolVersion::V19 {
+        if with_expired && !node.disk.directory_version().has_repair_index() {
             self.expired_due = began.after(every.saturating_mul(EXPIRED_SELDOM));
         }
         for (index, part) in node.layout().parts().into_iter().enumerate().skip(first) {
@@ -291,7 +291,7 @@ pub(crate) fn page(
 /// Pulls what is new in a peer's purge summary. The summary is pulled before the peer's records, so that values deleted
 /// at the peer do not come back here.
 pub(crate) async fn pull_purged(node: &Node<impl Env>, peer: NodeId) -> Result<(), Interrupted> {
-    if node.peers.get(peer).is_none_or(|peer| peer.version().min(node.settings.binary) < ProtocolVersion::V19) {
+    if node.peers.get(peer).is_none_or(|peer| !peer.version().min(node.settings.binary).has_purge_pages()) {
         let TaskResponse::Purged(all) = ask(node, peer, TaskRequest::Purged).await? else { return Err(WRONG_ANSWER) };
         return merge(node, all).map(drop);
     }

@@ -11,7 +11,7 @@ use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::quorum::announce::{Announcement, Recalled};
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::record::PartitionRecord;
-use quorate_protocol::{Defect, Dot, OpId, ProtocolVersion, Siblings, Tick};
+use quorate_protocol::{Defect, Dot, OpId, Siblings, Tick};
 use quorate_ring::RingEpoch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -146,7 +146,7 @@ pub(super) fn stored_micros(
     (layout, partition): (&Layout, PartitionRecord),
     now: Tick,
 ) -> Option<u64> {
-    if partition.version < ProtocolVersion::V21 || node.options().has(Defect::TracesUnused) {
+    if !partition.version.has_write_traces() || node.options().has(Defect::TracesUnused) {
         return None;
     }
     let (notes, write) = (&node.announcements, hash(key, op));

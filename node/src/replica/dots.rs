@@ -226,7 +226,7 @@ impl Records {
 /// Whether a write announces its dot, in a cluster of this version.
 pub(crate) fn announces(write: &Mint, level: Level, version: ProtocolVersion) -> bool {
     let is_repeatable = write.edit.as_ref().is_none_or(|edit| edit.command.is_repeatable());
-    level.is_strict() && write.seen == Seen::Blind && is_repeatable && version >= ProtocolVersion::V20
+    level.is_strict() && write.seen == Seen::Blind && is_repeatable && version.has_announcements()
 }
 
 fn minter<'a>(node: &'a Node<impl Env>, key: &Key, (role, level): (Role, Level)) -> Result<Minter<'a>, Refusal> {

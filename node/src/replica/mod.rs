@@ -31,7 +31,7 @@ use quorate_protocol::paxos::{Ballot, Past, PaxosReply, PaxosRequest, PaxosState
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, apply};
-use quorate_protocol::{Actor, Context, Defect, KeyRecord, Options, ProtocolVersion, Siblings, Tick};
+use quorate_protocol::{Actor, Context, Defect, KeyRecord, Options, Siblings, Tick};
 
 use self::acknowledgement::waits;
 use crate::env::Event;
@@ -125,7 +125,7 @@ pub(crate) fn serve_with(
     let terms = Terms { partition, syncs_weak: bucket.fsync_before_ack, is_hint, options: node.options() };
     let mut notes = Notes::default();
     node.env.observe(Event::Serving(key, request));
-    set.may_page = partition.version >= ProtocolVersion::V19;
+    set.may_page = partition.version.has_pages();
     let may_be_ahead = set.may_page && delta_of_command(request).is_some();
     let served = node.with_record_and_pages(key, set, |records, store| {
         let served = records.serve(store, key, request, &terms, &mut notes);

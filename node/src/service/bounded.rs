@@ -15,7 +15,7 @@ use quorate_protocol::notes::Mark;
 use quorate_protocol::quorum::read::{ReadAnswer, is_behind_session};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{BucketId, Context, Level, ProtocolVersion, Siblings, Tick};
+use quorate_protocol::{BucketId, Context, Level, Siblings, Tick};
 use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -82,7 +82,7 @@ pub(super) async fn read(
 fn nearest(node: &Node<impl Env>, key: &Key, placed: &Placed) -> Option<NodeId> {
     let layout = &node.placement.map().layout;
     let may_answer = placed.next.is_none() && layout.feed(key.bucket().id).is_some();
-    (!placed.is_intact(node.me()) && may_answer && layout.version() >= ProtocolVersion::V21).then_some(())?;
+    (!placed.is_intact(node.me()) && may_answer && layout.version().forwards_bounded_reads()).then_some(())?;
     let usable = placed.homes.iter().filter(|it| placed.is_intact(*it) && node.is_up(*it));
     preferred(node, usable, node.now()).first().copied()
 }

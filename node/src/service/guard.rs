@@ -19,7 +19,7 @@ use quorate_protocol::paxos::Change;
 use quorate_protocol::paxos::state::Function;
 use quorate_protocol::transaction::log::LogChange;
 use quorate_protocol::transaction::votes::KeyName;
-use quorate_protocol::{Body, BucketId, ClientId, Level, ProtocolVersion};
+use quorate_protocol::{Body, BucketId, ClientId, Level};
 use smallvec::SmallVec;
 
 use super::read;
@@ -82,7 +82,7 @@ impl NodeCall<'_> {
         let administers = |bucket| principal.may(layout, now_s, (Right::Admin, bucket, b""));
         match self {
             Self::Connect | Self::Status => principal.logged_in(layout, now_s).map(drop),
-            Self::Backup if layout.version() >= ProtocolVersion::V21 => {
+            Self::Backup if layout.version().has_backup_right() => {
                 principal.may(layout, now_s, (Right::Backup, None, b""))
             }
             Self::Users | Self::Heal | Self::Backup | Self::Restore | Self::Faults => administers(None),

@@ -11,7 +11,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_protocol::api::failure::{Failure, Reason, ReplicaStatus};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{BucketId, Level, ProtocolVersion, ScopedLevel, Tick};
+use quorate_protocol::{BucketId, Level, ScopedLevel, Tick};
 use quorate_ring::{NodeId, PartitionId};
 
 use super::former_replicas;
@@ -40,7 +40,7 @@ pub async fn page<M>(
 ) -> Result<ScanPage, Failure> {
     node.serves_if(|| !level.base().is_strict() && !finishes)?;
     request.range.check().map_err(Failure::refused)?;
-    if request.range.has_end() && node.layout().version() < ProtocolVersion::V20 {
+    if request.range.has_end() && !node.layout().version().has_range_ends() {
         return Err(Refusal::Malformed.into());
     }
     if request.keys_max == 0 {
@@ -117,7 +117,7 @@ async fn attempt<M>(
     let mut scan = Scan::new(plan, node.now()).map_err(|invalid| Failure::refused(Reason::InvalidLevel(invalid)))?;
     let (mut work, mut effects, mut memory) = (FuturesUnordered::new(), Vec::new(), Vec::new());
     let (mut input, mut reserved) = (ScanInput::Start, Vec::new());
-    let shares_bytes = node.layout().version() >= ProtocolVersion::V21;
+    let shares_bytes = node.layout().version().has_scan_shares();
     loop {
         scan.step(node.now(), input, &mut effects);
         for mut effect in effects.drain(..) {

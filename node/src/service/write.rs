@@ -17,9 +17,7 @@ use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Refusal, Seen};
-use quorate_protocol::{
-    Access, Attempt, Body, Context, Defect, Level, OpId, ProtocolVersion, ScopedLevel, SealedContext, Tick,
-};
+use quorate_protocol::{Access, Attempt, Body, Context, Defect, Level, OpId, ScopedLevel, SealedContext, Tick};
 
 use super::{check_horizon, deadline, former_replicas, locate, open};
 use crate::admission::in_flight::{Permit, admit, admit_level, admit_weak};
@@ -253,7 +251,7 @@ async fn forward<E: Env>(
     pending: Pending,
 ) -> Answer {
     let is_retry = request.attempt.is_retry();
-    let announces = node.layout().version() >= ProtocolVersion::V20;
+    let announces = node.layout().version().has_announcements();
     // Do not give up on the replica before `begin_by`: the client cannot retry the write sooner.
     let give_up_from =
         request.begin_by.filter(|_| gains_from_hedge(&request, pending.level.base(), announces)).map(Tick);

@@ -38,7 +38,7 @@ use quorate_protocol::quorum::tally::{Needed, shown_count};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::transaction::votes::Transaction;
-use quorate_protocol::{Body, BucketId, Defect, Level, OpId, ProtocolVersion, Tick};
+use quorate_protocol::{Body, BucketId, Defect, Level, OpId, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use self::collections::Reader;
@@ -112,7 +112,7 @@ async fn begin(
     // The freeze and the thaw each take a round trip.
     let hold_micros = hold_micros.saturating_add(2 * node.peers.round_trip_micros());
     let (layout, hold_micros) = (node.layout(), hold_micros.min(HOLD_MICROS_MAX));
-    if layout.version() < ProtocolVersion::V19 {
+    if !layout.version().has_snapshots() {
         return Err(Refusal::Malformed.into());
     }
     let mut quorums = Quorums::new(&layout, level, !node.options().has(Defect::BackupOfMinority));

@@ -21,7 +21,7 @@ use quorate_protocol::paxos::operation::Decision;
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
-use quorate_protocol::{Attempt, Level, OpId, Options, ProtocolVersion, Tick};
+use quorate_protocol::{Attempt, Level, OpId, Options, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use crate::coordinator::request::{Operation, Request, Response};
@@ -58,7 +58,7 @@ pub fn check(node: &Node<impl Env>, id: OpId, keys: &[KeyName], parts: &[Part]) 
 
 /// Checks a client's bulk transaction.
 pub(crate) fn check_bulk(node: &Node<impl Env>, id: OpId, keys: &[KeyName], parts: &[Part]) -> Result<(), Failure> {
-    if node.layout().version() < ProtocolVersion::V19 {
+    if !node.layout().version().has_large_transactions() {
         return Err(Refusal::Malformed.into());
     }
     validate::check_bulk(keys, parts)

@@ -20,7 +20,9 @@ pub const TOO_OLD: Reason = Reason::Refused { refusal: Refusal::Malformed };
 /// # Errors
 /// The version is too old for a change that removes from a list, or that is a function with an expiry.
 pub fn check_change(version: ProtocolVersion, change: &Change) -> Result<(), Reason> {
-    if version < ProtocolVersion::V21 && matches!(change.without_fence(), Change::Modify(it) if needs_21(it)) {
+    if !version.has_fences_and_expiring_functions()
+        && matches!(change.without_fence(), Change::Modify(it) if needs_21(it))
+    {
         return Err(TOO_OLD);
     }
     check_commands(version, change.commands())
@@ -32,7 +34,7 @@ pub fn check_change(version: ProtocolVersion, change: &Change) -> Result<(), Rea
 /// The update is a function.
 pub fn check_ttl(version: ProtocolVersion, part: &Part, ttl_ms: Option<u64>) -> Result<(), Reason> {
     let is_function = part.update.as_ref().and_then(Update::function).is_some();
-    if version < ProtocolVersion::V21 && ttl_ms.is_some() && is_function { Err(TOO_OLD) } else { Ok(()) }
+    if !version.has_fences_and_expiring_functions() && ttl_ms.is_some() && is_function { Err(TOO_OLD) } else { Ok(()) }
 }
 
 fn needs_21(function: &Function) -> bool {
@@ -49,10 +51,11 @@ pub fn check_transaction<'a>(
     mut parts: impl Iterator<Item = &'a Part> + Clone,
 ) -> Result<(), Reason> {
     let is_new = |update: &Update| matches!(update, Update::Fenced { .. }) || update.function().is_some_and(needs_21);
-    if version < ProtocolVersion::V21 && parts.clone().filter_map(|part| part.update.as_ref()).any(is_new) {
+    if !version.has_fences_and_expiring_functions() && parts.clone().filter_map(|part| part.update.as_ref()).any(is_new)
+    {
         return Err(TOO_OLD);
     }
-    if version >= ProtocolVersion::V19 {
+    if version.has_large_transactions() {
         return Ok(());
     }
     let (count, names) = (keys.len(), keys.map(|name| name.key.len()).sum::<usize>());
@@ -71,5 +74,5 @@ pub fn check_transaction<'a>(
 /// A command removes from a list, and `version` is below 19.
 pub fn check_commands(version: ProtocolVersion, commands: &[Command]) -> Result<(), Reason> {
     let is_new = |command: &Command| matches!(command, Command::Remove { kind: Kind::List, .. });
-    if version < ProtocolVersion::V19 && commands.iter().any(is_new) { Err(Reason::NoCollection) } else { Ok(()) }
+    if !version.has_pages() && commands.iter().any(is_new) { Err(Reason::NoCollection) } else { Ok(()) }
 }

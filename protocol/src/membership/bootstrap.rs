@@ -147,7 +147,7 @@ pub fn founded_with(first: &Layout, answers: &BTreeMap<NodeId, Presence>) -> Lay
 #[must_use]
 pub fn request(known: &Layout, node: NodeId, site: Site, claim: u64) -> LayoutChange {
     let Site { address, zone, weight, .. } = site;
-    let returns = known.is_former_member(node) && known.version() >= ProtocolVersion::V20;
+    let returns = known.is_former_member(node) && known.version().lets_ids_return();
     if returns || known.members().contains_key(&node) {
         LayoutChange::Rebuild(Rebuild { node, address, claim })
     } else {

@@ -13,6 +13,8 @@
 //!
 //! Sources: Kafka's KIP-778; CockroachDB's cluster version.
 
+mod features;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -25,12 +27,11 @@ pub struct ProtocolVersion(pub u16);
 impl ProtocolVersion {
     /// The protocol version of release 0.1.0, with data format 12.
     pub const V18: Self = Self(18);
-    /// Adds the cluster version, discovery, rebuilding a node under its name, the notice that a node stops, and the
-    /// reply that makes strict reads see linearizable writes.
+    /// The protocol version of release 0.1.1. `features.rs` lists what each version adds.
     pub const V19: Self = Self(19);
-    /// Adds the announcement of a write's dot, by which a retry supersedes its earlier attempts; and digest reads.
+    /// The protocol version of release 0.1.2.
     pub const V20: Self = Self(20);
-    /// Adds fenced transactions, an expiry on counts, appends and transactions, and callers' idempotency keys.
+    /// The protocol version of release 0.1.3.
     pub const V21: Self = Self(21);
 
     /// The oldest version that this binary speaks. Clients of this version are served for ever.

@@ -242,10 +242,10 @@ impl Read {
 
     fn request(&self) -> ReplicaRequest {
         match (self.plan.quorum.strict_epoch(), self.seen()) {
-            (Some(epoch), _) if self.plan.version >= ProtocolVersion::V20 => {
+            (Some(epoch), _) if self.plan.version.has_digest_reads() => {
                 ReplicaRequest::QuorumRead { epoch, resolves: !self.is_local(), digest: None }
             }
-            (None, Some(seen)) if self.plan.version >= ProtocolVersion::V21 => {
+            (None, Some(seen)) if self.plan.version.has_session_reads() => {
                 ReplicaRequest::SessionRead { seen: seen.clone() }
             }
             (strict, _) => ReplicaRequest::Read { strict },

@@ -84,11 +84,11 @@ pub(crate) async fn change(
     match changed.await {
         None => Err(NotChanged::Disagreed { why: Reason::ShuttingDown.to_string() }),
         // A caller of such an old version could not decode this refusal.
-        Some(Err(NotChanged::Refused(LayoutRefusal::Region(why)))) if version < ProtocolVersion::V19 => {
+        Some(Err(NotChanged::Refused(LayoutRefusal::Region(why)))) if !version.has_regions() => {
             Err(NotChanged::Disagreed { why: why.to_string() })
         }
         Some(Err(NotChanged::Refused(LayoutRefusal::Clear(why @ ClearRefusal::StillServed { .. }))))
-            if version < ProtocolVersion::V20 =>
+            if !version.spares_lost_buckets() =>
         {
             Err(NotChanged::Disagreed { why: why.to_string() })
         }

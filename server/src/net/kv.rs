@@ -90,7 +90,7 @@ impl KvService {
     /// call, and would be copied several times.
     pub(super) fn serve_call(&self, message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
         match (self.serving(), message) {
-            (Ok(node), KeyValueRequest::Read { request }) if self.version >= ProtocolVersion::V19 => {
+            (Ok(node), KeyValueRequest::Read { request }) if self.version.has_pages() => {
                 service::read(node, request).map(|answer| Ok(KeyValueResponse::Read(answer))).boxed()
             }
             (Ok(node), KeyValueRequest::ReadBounded { request }) => service::read(node, request)
@@ -143,7 +143,7 @@ impl KvService {
 
 impl KeyValue for KvService {
     async fn read(self, _: Context, request: ReadRequest) -> Result<ReadReply, Failure> {
-        if self.version < ProtocolVersion::V19 {
+        if !self.version.has_pages() {
             return Box::pin(service::read_without_outline(self.serving()?, request)).await;
         }
         Box::pin(service::read(self.serving()?, request)).await

@@ -36,7 +36,6 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use quorate_protocol::ProtocolVersion;
 use quorate_protocol::membership::layout::Layout;
 use quorate_ring::NodeId;
 use rand::TryRngCore;
@@ -261,7 +260,7 @@ fn create(directory: &Path, expected: &Expected, options: &StoreOptions) -> Resu
     };
     record.store_with(first, &engine).map_err(|error| engine_failed(directory, error))?;
     let version = first.map(Layout::version).unwrap_or_default();
-    if version >= ProtocolVersion::V19 {
+    if version.has_repair_index() {
         index::create_empty(&engine, options, version).map_err(|error| engine_failed(directory, error))?;
     }
     drop(engine);

@@ -193,8 +193,8 @@ pub(crate) struct Shared {
 impl Shared {
     /// Begins to keep the indexes that a directory of this version has.
     fn set_version(&self, version: ProtocolVersion) {
-        self.wants_index.store(version >= ProtocolVersion::V19, Ordering::Relaxed);
-        self.wants_names.store(version >= ProtocolVersion::V21, Ordering::Relaxed);
+        self.wants_index.store(version.has_repair_index(), Ordering::Relaxed);
+        self.wants_names.store(version.has_name_index(), Ordering::Relaxed);
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorate_protocol::pages::{Pager, WorkingSet};
-use quorate_protocol::{Options, ProtocolVersion, Siblings};
+use quorate_protocol::{Options, Siblings};
 
 use super::Image;
 use crate::judge::Violation;
@@ -31,7 +31,7 @@ impl Image {
                 left.extend(page.children());
             }
         }
-        if !needed.is_empty() && self.node.version < ProtocolVersion::V19 {
+        if !needed.is_empty() && !self.node.version.has_pages() {
             return Some(Violation::new("version-too-new", format!("{key} has pages on a disk of an older version")));
         }
         let unused = self.page_ids(key).find(|id| !needed.contains(id)).filter(|_| !self.marked.contains(&key))?;

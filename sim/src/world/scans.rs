@@ -41,7 +41,7 @@ impl World {
         // If the node is not listening, ask another one at once.
         let up: Vec<NodeId> = self.up().collect();
         let nodes = if up.is_empty() { self.nodes.keys().copied().collect() } else { up };
-        let has_ends = self.layouts.values().any(|it| it.version() >= quorate_protocol::ProtocolVersion::V20);
+        let has_ends = self.layouts.values().any(|it| it.version().has_range_ends());
         let machine = &mut self.scans.scanners[scanner];
         if !machine.is_waiting(asked) || !machine.is_at_work() && now > self.scans.end {
             return;

@@ -73,7 +73,7 @@ impl World {
             _ if self.options.traffic != Traffic::Upgrade => self.finalize(node),
             (4, _)
                 if self.state(node) == State::Outside
-                    && (!self.layout().is_former_member(node) || self.layout().version() >= ProtocolVersion::V20)
+                    && (!self.layout().is_former_member(node) || self.layout().version().lets_ids_return())
                     && self.may_lose(node) =>
             {
                 self.empty(node);
@@ -139,7 +139,7 @@ impl World {
             let words = format!("{node} runs a binary below the cluster version {}", layout.version());
             self.census.violations.push(Violation::new("version-too-new", words));
         }
-        if layout.version() < ProtocolVersion::V19 && self.empty.keys().any(|node| layout.is_refilling(*node)) {
+        if !layout.version().has_rebuilds() && self.empty.keys().any(|node| layout.is_refilling(*node)) {
             let words = "a node is rebuilt by a layout that cannot store its generation";
             self.census.violations.push(Violation::new("version-too-new", words));
         }

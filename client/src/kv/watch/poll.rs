@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::ProtocolVersion;
 use quorate_protocol::api::range::Followed;
 use quorate_protocol::client::watch::News;
 use quorate_protocol::client::watch::polls::{Ask, Replicas};
@@ -57,7 +56,7 @@ pub(super) async fn long_poll(watch: Watch, Ask { node, since, epoch, waits }: A
         let (context, micros_left) =
             (call_context(LONG_POLL_TIMEOUT), if waits { micros(LONG_POLL_TIMEOUT) } else { 0 });
         let call = async {
-            if let Some(epoch) = epoch.filter(|_| channel.version >= ProtocolVersion::V21) {
+            if let Some(epoch) = epoch.filter(|_| channel.version.has_narrow_watches()) {
                 let heard = channel.calls.follow(context, FollowRequest { followed, since, epoch, micros_left }).await;
                 return Some(heard.ok()?.map(|(news, replicas)| (news, Some(replicas))));
             }

@@ -65,7 +65,7 @@ fn flush_within(space: &mut Workspace, dbs: &[usize], args: &[Bytes]) -> Answer 
 }
 
 async fn remove_all(caller: &Arc<Caller>, dbs: &[usize]) -> Answer {
-    if !caller.gateway.has_pages() {
+    if !caller.gateway.version().has_large_transactions() {
         return delete_key_by_key(caller, dbs).await;
     }
     if count(caller, dbs, FEW_KEYS + 1).await? <= FEW_KEYS {

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_client::{Bucket, Client, Level, Reason, ScopedLevel};
-use quorate_protocol::ProtocolVersion;
 use quorate_protocol::admission::users::{Principal, Right};
 use quorate_server::{Auditor, ConnectionSlot, Running};
 
@@ -101,7 +100,7 @@ impl Caller {
     pub(crate) fn bucket_for(&self, key: Option<&[u8]>) -> Cow<'_, Bucket> {
         let is_raised = self.level.is_none_or(|level| level == Level::Quorum)
             && self.gateway.recent.has(key)
-            && self.gateway.node.layout().version() < ProtocolVersion::V19
+            && !self.gateway.node.layout().version().marks_undecided()
             && self.base_level() == Some(Level::Quorum);
         if is_raised { Cow::Owned(self.bucket.clone().level(Level::Linearizable)) } else { Cow::Borrowed(&self.bucket) }
     }

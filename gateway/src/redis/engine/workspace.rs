@@ -348,7 +348,7 @@ fn checked_copy(caller: &Caller, name: &Name, token: Option<Token>, siblings: &[
 
 fn copy(caller: Option<&Caller>, name: &Name, token: Option<Token>, siblings: &[Sibling]) -> Copy {
     let mut cell = Cell::new(newest(siblings), 0);
-    let gateway = caller.map(|caller| &caller.gateway).filter(|gateway| gateway.has_pages());
+    let gateway = caller.map(|caller| &caller.gateway).filter(|gateway| gateway.version().has_pages());
     cell.trial = gateway.map(|gateway| Trial::on(Draft::new(gateway, name.clone(), token)));
     Copy { charged: Usage { peak_bytes: cell.bytes(), ..Usage::default() }, cell, token, may_be_stale: false }
 }

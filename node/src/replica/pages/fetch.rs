@@ -51,7 +51,7 @@ pub(crate) struct Fetcher {
 impl Fetcher {
     /// Creates a fetcher for one request, with a limit on the bytes fetched from peers.
     pub(crate) fn new(node: &Node<impl Env>) -> Self {
-        let set = WorkingSet::new(node.placement.map().layout.version() >= ProtocolVersion::V19, node.options());
+        let set = WorkingSet::new(node.placement.map().layout.version().has_pages(), node.options());
         let bytes_left = Shape::of(node.options()).fetch_bytes;
         Self { set, bytes_left, source: None, pin: None, prefetches: true, memory: None }
     }
@@ -193,7 +193,7 @@ pub(crate) fn about(key: &StorageKey, request: PagesRequest) -> TaskRequest {
 /// The other replicas of a key that are up, the nearest first.
 pub(crate) fn other_replicas(node: &Node<impl Env>, key: &StorageKey) -> Vec<NodeId> {
     let mut peers = node.layout().of_part(key.part()).map_or(Vec::new(), |placed| placed.homes.iter().collect());
-    peers.retain(|peer| *peer != node.me() && node.version_with(*peer) >= Some(ProtocolVersion::V19));
+    peers.retain(|peer| *peer != node.me() && node.version_with(*peer).is_some_and(ProtocolVersion::has_pages));
     peers.sort_by_cached_key(|peer| node.peers.distance(*peer));
     peers
 }

@@ -10,7 +10,7 @@ use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::membership::layout::Placed;
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{BucketId, Context, Defect, KeyRecord, ProtocolVersion};
+use quorate_protocol::{BucketId, Context, Defect, KeyRecord};
 use quorate_ring::{NodeId, PartitionId, SLOTS};
 use serde::{Deserialize, Serialize};
 
@@ -144,7 +144,7 @@ async fn answer_as(node: &Node<impl Env>, request: ChangesRequest, is_followed: 
 
 /// Whether the followed replica asks witnesses.
 pub(super) fn has_witnesses(node: &Node<impl Env>) -> bool {
-    node.layout().version() >= ProtocolVersion::V21 && !node.options().has(Defect::NoWitness)
+    node.layout().version().has_witnesses() && !node.options().has(Defect::NoWitness)
 }
 
 /// A key's record as of the last sync.

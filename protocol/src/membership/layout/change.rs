@@ -386,7 +386,7 @@ impl Layout {
             // Groups that were left out as unused are dated as if they had been there. A later date would make replicas
             // take their keys for moved, and distrust what they remember of retried writes.
             let buckets = Buckets::Keeping(bucket.replicas);
-            if self.version >= ProtocolVersion::V21 && !self.groups.contains_key(&buckets) {
+            if self.version.omits_unused_groups() && !self.groups.contains_key(&buckets) {
                 let last_move = self.iter().map(|(_, placed)| placed.since).max().unwrap_or(next.epoch);
                 next.groups.get_mut(&buckets).into_iter().flatten().for_each(|placed| placed.since = last_move);
             }
@@ -401,7 +401,7 @@ impl Layout {
     /// Since version 21, removes the groups of the replica counts that no bucket has, unless `is_kept`. They would be
     /// seven eighths of the layout. One set of groups stays in any case, because it has the number of partitions.
     pub(super) fn drop_unused_groups(&mut self, is_kept: impl Fn(&Buckets) -> bool) {
-        if self.version >= ProtocolVersion::V21 && !self.buckets.is_empty() {
+        if self.version.omits_unused_groups() && !self.buckets.is_empty() {
             let is_needed = |replicas: u8| replicas == 0 || self.buckets.values().any(|it| it.replicas == replicas);
             self.groups.retain(|buckets, _| {
                 !matches!(buckets, Buckets::Keeping(replicas) if !is_needed(*replicas)) || is_kept(buckets)

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use super::{BucketRefusal, Layout, LayoutRefusal, digest};
-use crate::{BucketId, BucketName, ProtocolVersion};
+use crate::{BucketId, BucketName};
 
 /// The change feed of a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -53,7 +53,7 @@ impl Layout {
         if known.map_or(0, |feed| feed.keep_ms) == keep_ms {
             return Ok(self.clone());
         }
-        if self.version < ProtocolVersion::V20 {
+        if !self.version.has_feeds() {
             return Err(LayoutRefusal::NoFeeds);
         }
         if keep_ms > 0 && !Feed::KEEP_MS.contains(&keep_ms) {

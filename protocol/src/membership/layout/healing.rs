@@ -38,7 +38,7 @@ pub(super) struct Healing {
 impl Healing {
     /// Returns the settings of a cluster that is founded at `version`.
     pub(super) fn founded_at(version: ProtocolVersion) -> Self {
-        Self { after_ms: if version >= ProtocolVersion::V21 { DEFAULT_MILLIS } else { 0 }, ..Self::default() }
+        Self { after_ms: if version.has_self_healing() { DEFAULT_MILLIS } else { 0 }, ..Self::default() }
     }
 }
 
@@ -152,7 +152,7 @@ impl Layout {
     }
 
     pub(super) fn with_heal_after(&self, after_ms: u64) -> Result<Self, LayoutRefusal> {
-        if self.version < ProtocolVersion::V21 {
+        if !self.version.has_self_healing() {
             return Err(LayoutRefusal::NoHealing);
         }
         let set = |next: &mut Self| std::mem::replace(&mut next.healing.after_ms, after_ms) != after_ms;

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{BUCKETS_MAX, BucketRefusal, Buckets, Layout, LayoutRefusal, Placed};
-use crate::{BucketId, BucketName, BucketProperties, ProtocolVersion};
+use crate::{BucketId, BucketName, BucketProperties};
 
 /// A request to drop all keys of a bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -146,7 +146,7 @@ impl Layout {
     /// Takes the first step of a clear: marks the keyspace as closing. Returns the same layout if the keyspace is
     /// already closing, or the clear is done.
     pub(super) fn closed(&self, clear: &Clear) -> Result<Self, LayoutRefusal> {
-        if self.version < ProtocolVersion::V19 {
+        if !self.version.has_clears() {
             return Err(ClearRefusal::NotFinalized.into());
         }
         if clear.removes && clear.bucket.as_str() == BucketName::DEFAULT {
@@ -217,6 +217,7 @@ mod tests {
     use quorate_ring::{Member, Partitions, RingEpoch, RingSpec};
 
     use super::*;
+    use crate::ProtocolVersion;
     use crate::membership::layout::LayoutChange;
     use crate::replica::record::WriteMode;
 

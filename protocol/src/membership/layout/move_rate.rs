@@ -3,7 +3,6 @@
 use std::num::NonZeroU64;
 
 use super::{Layout, LayoutRefusal};
-use crate::ProtocolVersion;
 
 /// About a quarter of a gigabit link.
 const DEFAULT_BYTES_PER_SECOND: u64 = 32 << 20;
@@ -21,7 +20,7 @@ impl Layout {
 
     /// Whether new replicas copy partitions in bulk, at the move rate. Otherwise anti-entropy alone fills new replicas.
     pub fn has_move_rate(&self) -> bool {
-        self.version >= ProtocolVersion::V19
+        self.version.has_move_rate()
     }
 
     pub(super) fn with_move_rate(&self, rate: u64) -> Result<Self, LayoutRefusal> {
@@ -35,6 +34,7 @@ impl Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ProtocolVersion;
 
     #[test]
     fn only_a_layout_that_can_encode_the_rate_takes_one() {

@@ -110,7 +110,7 @@ impl Layout {
     /// The layout in which a member begins with nothing. The same one if this request was granted before.
     pub(super) fn with_rebuild(&self, rebuild: &Rebuild, options: Options) -> Result<Self, LayoutRefusal> {
         let (node, claim) = (rebuild.node, rebuild.claim);
-        let may_return = self.version >= ProtocolVersion::V20;
+        let may_return = self.version.lets_ids_return();
         if may_return && self.is_former_member(node) {
             let mut next = self.with_next_generation(rebuild)?;
             next.gone.remove(&node);
@@ -124,7 +124,7 @@ impl Layout {
         if site.address != rebuild.address {
             return Err(RebuildRefusal::OtherAddress { node, address: site.address.clone() }.into());
         }
-        if self.version < ProtocolVersion::V19 && !options.has(Defect::RebuiltBeforeFinalize) {
+        if !self.version.has_rebuilds() && !options.has(Defect::RebuiltBeforeFinalize) {
             return Err(RebuildRefusal::NotFinalized { node, version: self.version }.into());
         }
         if self.rebuilt.get(&node).is_some_and(|rebuilt| rebuilt.claim == claim) {

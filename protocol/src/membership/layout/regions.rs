@@ -14,7 +14,7 @@ use super::{
     BucketRefusal, BucketSpec, Buckets, Group, Layout, LayoutChange, LayoutRefusal, MemberChange, MemberRefusal,
     Membership, Site, digest, possible,
 };
-use crate::{BucketId, BucketName, BucketProperties, ProtocolVersion, Scope, ScopedLevel};
+use crate::{BucketId, BucketName, BucketProperties, Scope, ScopedLevel};
 
 /// The settings that place keys by region.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -256,7 +256,7 @@ impl Layout {
     }
 
     pub(super) fn with_regions(&self, change: &RegionChange) -> Result<Self, LayoutRefusal> {
-        if self.version < ProtocolVersion::V19 {
+        if !self.version.has_regions() {
             return Err(RegionRefusal::NotFinalized.into());
         }
         // Each step begins at this ring epoch, so that all of them together make one layout.

@@ -55,8 +55,8 @@ impl Layout {
     /// Returns the layout as it is shown to a client that speaks only `version`. No node may act by this copy.
     #[must_use]
     pub fn for_client_of(&self, version: ProtocolVersion) -> Self {
-        let rebuilt = if version < ProtocolVersion::V19 { BTreeMap::new() } else { self.rebuilt.clone() };
-        let knows_rights = version >= ProtocolVersion::V21;
+        let rebuilt = if !version.has_rebuilds() { BTreeMap::new() } else { self.rebuilt.clone() };
+        let knows_rights = version.has_backup_right();
         let access = if knows_rights { Arc::clone(&self.access) } else { self.access.without_backup_right().0.into() };
         Self {
             version: version.min(self.version),

@@ -192,7 +192,7 @@ pub(crate) fn create_empty(
     engine.create_index(options, false)?;
     let (table, mut changes) = (engine.index().expect("it was just created"), WriteBatch::default());
     changes.put_cf(&table, Pass::Repair.cursor_row(), END);
-    if version >= ProtocolVersion::V21 {
+    if version.has_name_index() {
         changes.put_cf(&table, Pass::Names.cursor_row(), END);
     }
     engine.write(changes)

@@ -55,14 +55,16 @@ impl Caller {
         if count <= TRANSACTION_KEYS_MAX {
             match self.run_atomically(command, args.to_vec()).await {
                 Err(error) if is_full(&error) => return self.run_key_by_key(command, args).await,
-                Err(error) if error.kind() == Invalid || (error == Error::Contended && self.gateway.has_pages()) => {}
+                Err(error)
+                    if error.kind() == Invalid
+                        || (error == Error::Contended && self.gateway.version().has_large_transactions()) => {}
                 answer => return answer,
             }
         }
         if !command.method.writes() {
             return self.read_until_stable(command, args).await;
         }
-        if self.gateway.has_pages() {
+        if self.gateway.version().has_large_transactions() {
             match self.gateway.after_holders(|| self.write_in_bulk(command.shape, args)).await {
                 Err(error) if is_full(&error) => {}
                 answer => return answer,

@@ -47,7 +47,9 @@ impl Workspace {
             return Err(Error::Contended);
         }
         // Among many keys, a second read would always find one that has expired. Votes do not.
-        let holds_reads = self.copies.len() > PLAIN_KEYS_MAX && !self.reads_locally && caller.gateway.has_pages();
+        let holds_reads = self.copies.len() > PLAIN_KEYS_MAX
+            && !self.reads_locally
+            && caller.gateway.version().has_large_transactions();
         if self.has_written() || holds_reads {
             let keys = Vec::from_iter(self.names().map(|(_, key)| key.clone()));
             Box::pin(self.write(&caller)).await?;
@@ -90,7 +92,7 @@ impl Workspace {
             || !self.listings.is_empty()
             || self.copies.values().any(is_large);
         let listings = self.listings.iter().map(|(_, listing)| Arc::clone(listing)).collect();
-        (is_needed && caller.gateway.has_pages()).then_some(Bulk { listings, ..Bulk::default() })
+        (is_needed && caller.gateway.version().has_large_transactions()).then_some(Bulk { listings, ..Bulk::default() })
     }
 
     /// Takes out the keys that were only read, if a second read of them is cheaper than their votes. A second read adds
@@ -98,7 +100,8 @@ impl Workspace {
     /// that vote.
     fn take_reads(&mut self, caller @ Caller { gateway, .. }: &Caller) -> Vec<(KeyName, paxos::Token)> {
         let reads = self.copies.values().filter(|copy| !copy.cell.was_written).count();
-        let is_cheaper = 3 * reads >= self.copies.len() && self.reads_locally && gateway.has_pages();
+        let is_cheaper =
+            3 * reads >= self.copies.len() && self.reads_locally && gateway.version().has_large_transactions();
         if !is_cheaper || caller.has_quota() || !gateway.node.layout().regions().is_empty() {
             return Vec::new();
         }

@@ -63,7 +63,7 @@ impl Workspace {
         prefix: &[u8],
     ) -> Result<Arc<Listing>, Error> {
         let (layout, name) = (gateway.node.layout(), &gateway.buckets()[db]);
-        gateway.has_pages().then_some(()).ok_or(NOT_FINALIZED)?;
+        gateway.version().has_large_transactions().then_some(()).ok_or(NOT_FINALIZED)?;
         caller.require(Right::Read, db, prefix)?;
         let bucket = layout.keyspace(name.id()).ok_or_else(|| Error::from(format!("there is no bucket {name}")))?;
         let only = layout.partitions().of_prefix(prefix);
