@@ -25,7 +25,8 @@ static void *obey(void *unused) {
     while (read(fd, &order, sizeof order) == sizeof order) {
         if (order == 0) { CALLGRIND_ZERO_STATS; }
         else if (order == 1) { CALLGRIND_DUMP_STATS; }
-        else { slow_from = order; CALLGRIND_START_INSTRUMENTATION; }
+        else if (order == 2) { CALLGRIND_START_INSTRUMENTATION; }
+        else { slow_from = order; }
         write(fd, "", 1);
     }
     return NULL;
