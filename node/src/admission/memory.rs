@@ -200,12 +200,13 @@ impl Reservation {
         self.grow(memory, bytes.saturating_sub(reserved))
     }
 
-    /// Reserves further `bytes` of the same pool, if they fit.
+    /// Reserves further `bytes`, if they fit. An empty reservation begins in `memory`. Any other grows in its own pool,
+    /// to which it will give all its bytes back.
     fn grow(&mut self, memory: &Arc<Memory>, bytes: usize) -> bool {
         if bytes <= SMALL_BYTES.min(memory.bytes_max()) {
             return true;
         }
-        let fits = memory.add(bytes);
+        let fits = self.0.as_ref().map_or(memory, |reserved| &reserved.of).add(bytes);
         if fits {
             let reserved = self.0.get_or_insert_with(|| Arc::new(Reserved { of: Arc::clone(memory), bytes: 0.into() }));
             reserved.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -237,6 +238,16 @@ mod tests {
         assert!(memory.take(2 * BYTES).is_none() && memory.take(BYTES).is_some());
         drop(reservations);
         assert_eq!(memory.held(), 0);
+    }
+
+    #[test]
+    fn a_reply_after_the_answer_leaves_every_pool_as_it_was() {
+        let (budget, mut held) = (Budget::new(100 * BYTES), Held::default());
+        assert!(held.goes_on(&budget));
+        held.take(&budget, &mut ReplicaReply::Stored, BYTES, None);
+        assert_eq!(budget.background.held(), OPERATION_BYTES + BYTES);
+        drop(held);
+        assert_eq!((budget.background.held(), budget.requests.held()), (0, 0));
     }
 
     #[test]
