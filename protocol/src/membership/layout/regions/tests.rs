@@ -3,6 +3,7 @@
 use quorate_ring::{Member, PartitionId, Partitions, RingEpoch, RingSpec};
 
 use super::*;
+use crate::ProtocolVersion;
 use crate::quorum::tally::Needed;
 use crate::replica::record::WriteMode;
 use crate::{Level, Options};
