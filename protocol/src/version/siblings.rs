@@ -37,6 +37,7 @@ mod hidden;
 mod join;
 mod paged;
 mod read;
+mod summary;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -299,10 +300,7 @@ impl Siblings {
         if self.is_plain() {
             return 0;
         }
-        self.0
-            .places
-            .size(|_| true)
-            .saturating_add(self.0.paged.as_ref().map_or(0, |paged| paged.collection_bytes() as usize))
+        self.0.places.size().saturating_add(self.0.paged.as_ref().map_or(0, |paged| paged.collection_bytes() as usize))
     }
 
     /// Returns the size of the collection's entries in bytes. The size is the same inline and in pages, except that the
@@ -645,7 +643,7 @@ impl Content {
     /// A collection as one value.
     fn collection(&self, kind: Kind, is_outline: bool) -> Body {
         if is_outline && self.paged.is_none() {
-            let (entries, bytes) = (self.places.count(|it| it.kind() == Some(kind)), self.places.size(|_| true));
+            let (entries, bytes) = (self.places.count(kind), self.places.size());
             return Outline { kind, entries: entries as u64, bytes: bytes as u64, digest: self.known.seen.dots() }
                 .body();
         }

@@ -19,9 +19,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::summary::Summarised;
 use crate::api::collection::{Collection, ENTRY_BYTES, Kind, score, score_text};
 use crate::paxos::state::number;
-use crate::version::context::{Actor, Context, DOT_BYTES, Dot};
+use crate::version::context::{Actor, Context, Dot};
 use crate::version::hlc::Hlc;
 use crate::version::sorted::SortedMap;
 
@@ -88,7 +89,7 @@ impl Place {
 
     /// Returns the most bytes that the field's name takes on disk and on the wire, with the length of the data that
     /// follows.
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.name().map_or(24, |name| name.len() + 7)
     }
 }
@@ -226,7 +227,7 @@ pub(super) type Stamp = (Hlc, Dot);
 /// The items in all fields that have any.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "Vec<(Place, Items)>")]
-pub(super) struct Places(pub(super) BTreeMap<Place, Items>);
+pub(super) struct Places(pub(super) Summarised);
 
 /// Builds the map from fields that come in order. Building the map at once is much faster than inserting the fields one
 /// by one.
@@ -251,22 +252,21 @@ impl Places {
         Self(kept.map(|(place, items)| (place.clone(), items.clone())).collect())
     }
 
-    /// How many of some fields show a text.
-    pub(super) fn count(&self, counts: impl Fn(&Place) -> bool) -> usize {
-        self.0.iter().filter(|(place, items)| counts(place) && items.values().any(|it| it.hlc().is_some())).count()
+    /// The number of entries of a collection.
+    pub(super) fn count(&self, kind: Kind) -> usize {
+        self.0.summary().shown.iter().find(|shown| shown.kind == Some(kind)).map_or(0, |shown| shown.count)
     }
 
     /// The number and the bytes of the entries, as pages count them.
     pub(super) fn entries_size(&self) -> (u64, u64) {
-        let items = self.iter().filter(|(place, ..)| place.kind().is_some());
-        let bytes: usize = items.map(|(place, _, item)| place.size_with(b"") + item.text_bytes()).sum();
-        (self.count(|place| place.kind().is_some()) as u64, bytes as u64)
+        let summary = self.0.summary();
+        let count: usize = summary.shown.iter().filter(|shown| shown.kind.is_some()).map(|shown| shown.count).sum();
+        (count as u64, (summary.size - summary.size_of_counter) as u64)
     }
 
-    /// The items that make up values, each with the kind of its collection.
+    /// The newest item of the counter, and of each kind of collection.
     pub(super) fn shown(&self) -> impl Iterator<Item = (Option<Kind>, Stamp)> {
-        let items = self.iter().filter(|(place, ..)| **place != Place::Expiry);
-        items.filter_map(|(place, (dot, _), item)| Some((place.kind(), (item.hlc()?, *dot))))
+        self.0.summary().shown.iter().map(|shown| (shown.kind, shown.newest))
     }
 
     pub(super) fn insert(&mut self, place: &Place, slot: Slot, item: Item) {
@@ -311,16 +311,17 @@ impl Places {
 
     /// Returns the most bytes that the fields take on disk and on the wire.
     pub(super) fn bytes(&self) -> usize {
-        let bytes = |(place, (_, owner), item): (&Place, &Slot, &Item)| {
-            place.bytes() + DOT_BYTES * (1 + usize::from(owner.is_some())) + 15 + item.text_bytes()
-        };
-        self.iter().map(bytes).sum()
+        self.0.summary().encoded_bytes
     }
 
-    /// The size of some items, as the limit of a collection counts it.
-    pub(super) fn size(&self, counts: fn(&Item) -> bool) -> usize {
-        let items = self.iter().filter(|(place, _, item)| **place != Place::Expiry && counts(item));
-        items.map(|(place, _, item)| place.name().map_or(0, Bytes::len) + item.text_bytes() + ENTRY_BYTES).sum()
+    /// The size of the entries and counts, as the limit of a collection counts it, with the notes of removed counts.
+    pub(super) fn size(&self) -> usize {
+        self.0.summary().size
+    }
+
+    /// The size without the notes of removed counts.
+    pub(super) fn size_shown(&self) -> usize {
+        self.size() - self.0.summary().size_of_notes
     }
 
     /// Returns when the collection expires, according to the expiries that were set at or after `since`.

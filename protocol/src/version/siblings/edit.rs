@@ -540,7 +540,7 @@ impl<'a> Editor<'a> {
         let paged = self.content.forest().map(|forest| forest.spent(|owner| self.owns_notes_of(owner), self.pager));
         paged.iter().flatten().for_each(|place| self.load(place));
         let mut spent = Vec::new();
-        for (place, items) in &self.content.places.0 {
+        for (place, items) in self.content.places.0.iter() {
             let own = spent_notes(items).filter(|(_, owner)| self.owns_notes_of(*owner));
             spent.extend(own.map(|(slot, _)| (place.clone(), slot)));
         }

@@ -1,15 +1,16 @@
 //! Reading a part of a collection, in either form.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::crdt::{Items, Known, Place, collection, merged_items, text};
+use super::crdt::{Items, Known, Place, Places, collection, merged_items, text};
 use super::forest::{Forest, key_of, row, score_prefix};
 use super::{Siblings, Writer};
 use crate::api::collection::query::{Answer, Found, Index, Query, Step};
-use crate::api::collection::{Collection, End, Kind};
+use crate::api::collection::{Collection, End, Kind, score};
 use crate::limits::{COLLECTION_BYTES_MAX, COMMAND_ENTRIES_MAX};
 use crate::pages::Pager;
 use crate::paxos::Ballot;
@@ -61,6 +62,76 @@ impl Index for Paged<'_> {
     }
 }
 
+/// One collection among the inline fields.
+struct Inline<'a> {
+    places: &'a Places,
+    kind: Kind,
+    /// The entries in the order of their ranks, once a query has needed the order of scores.
+    ranked: OnceCell<Vec<(&'a Place, Bytes)>>,
+}
+
+impl<'a> Inline<'a> {
+    fn ranked(&self) -> &[(&'a Place, Bytes)] {
+        self.ranked.get_or_init(|| self.places.entries(self.kind))
+    }
+
+    /// The fields that show an entry, in the order of their names, or of the list.
+    fn fields(&self) -> impl DoubleEndedIterator<Item = (&'a Place, &'a Items)> {
+        let shows_entry = |items: &Items| items.values().any(|item| item.hlc().is_some());
+        self.places.0.iter().filter(move |(place, items)| place.kind() == Some(self.kind) && shows_entry(items))
+    }
+}
+
+/// Returns the items at `ranks`, counted from the end `from`.
+fn at_ranks<T>(items: impl DoubleEndedIterator<Item = T>, ranks: Range<u64>, from: End) -> Vec<T> {
+    let (start, end) = (ranks.start as usize, ranks.end as usize);
+    match from {
+        End::Front => items.take(end).skip(start).collect(),
+        End::Back => items.rev().take(end).skip(start).collect(),
+    }
+}
+
+impl Index for Inline<'_> {
+    fn len(&self) -> u64 {
+        self.places.count(self.kind) as u64
+    }
+
+    fn fits_value(&self) -> bool {
+        true
+    }
+
+    fn entry(&self, name: &Bytes) -> Vec<Bytes> {
+        let place = Place::named(self.kind, name.clone());
+        collection(self.kind, Vec::from_iter(self.places.text(&place, None).map(|text| (&place, text)))).words
+    }
+
+    fn rank_of(&self, member: &Bytes) -> Option<u64> {
+        self.ranked().iter().position(|(place, _)| place.name() == Some(member)).map(|rank| rank as u64)
+    }
+
+    fn below_name(&self, name: &Bytes, or_equal: bool) -> u64 {
+        let is_below = |other: &Bytes| other < name || (or_equal && other == name);
+        self.fields().take_while(|(place, _)| place.name().is_some_and(is_below)).count() as u64
+    }
+
+    fn below_score(&self, bound: f64, or_equal: bool) -> u64 {
+        let is_below = |score: f64| score < bound || (or_equal && score == bound);
+        self.ranked().partition_point(|(_, text)| score(text).is_some_and(is_below)) as u64
+    }
+
+    fn range(&self, by_name: bool, ranks: Range<u64>, from: End, _: usize) -> Vec<Bytes> {
+        let entries = if ranks.is_empty() {
+            Vec::new()
+        } else if self.kind == Kind::SortedSet && !by_name {
+            at_ranks(self.ranked().iter().cloned(), ranks, from)
+        } else {
+            let fields = at_ranks(self.fields(), ranks, from).into_iter();
+            fields.filter_map(|(place, items)| Some((place, text(place, items, None)?))).collect()
+        };
+        collection(self.kind, entries).words
+    }
+}
+
 impl Siblings {
     /// Answers a query about a settled set. A paged collection cuts its answer after `bytes`.
     ///
@@ -73,7 +144,9 @@ impl Siblings {
         pager.offer(self.carried());
         Ok(match self.0.forest() {
             Some(forest) => query.answer(&Paged(forest, query.kind, pager), bytes),
-            None => query.of(&collection(query.kind, self.0.places.entries(query.kind))),
+            None => {
+                query.answer(&Inline { places: &self.0.places, kind: query.kind, ranked: OnceCell::new() }, usize::MAX)
+            }
         })
     }
 

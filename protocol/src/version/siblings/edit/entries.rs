@@ -50,7 +50,7 @@ impl Editor<'_> {
     pub(super) fn len(&self, kind: Kind) -> usize {
         match self.content.forest() {
             Some(forest) => forest.tree(kind, self.pager).count() as usize,
-            None => self.content.places.count(|place| place.kind() == Some(kind)),
+            None => self.content.places.count(kind),
         }
     }
 
@@ -148,7 +148,7 @@ impl Editor<'_> {
     /// Whether the edit exceeds a limit. The edit has made `made_bytes` of pages, some of which it has replaced again.
     pub(super) fn is_too_large(&self, before: &Content, made_bytes: usize) -> bool {
         let Some((before, after)) = before.forest().zip(self.content.forest()) else {
-            let size = |content: &Content| content.places.size(|item| item.hlc().is_some());
+            let size = |content: &Content| content.places.size_shown();
             let is_limited = !self.pager.may_page() && before.paged.is_none();
             return is_limited && size(&self.content) > COLLECTION_BYTES_MAX && size(&self.content) > size(before);
         };

@@ -284,6 +284,32 @@ fn a_full_set_takes_no_more_and_the_delta_of_an_add_stays_small() {
 }
 
 proptest! {
+    /// Also after a digest was computed, and the set has changed since.
+    #[test]
+    fn digests_are_equal_exactly_if_the_sets_are(
+        steps in prop::collection::vec((0..3_usize, 0..9_u8, 0..2_usize, any::<prop::sample::Index>()), 1..40),
+    ) {
+        let (mut cluster, mut sets) = (Cluster::default(), vec![Siblings::empty()]);
+        for (node, what, field, earlier) in steps {
+            let field = ["a", "b"][field];
+            match what {
+                0 => sets.push(cluster.run(node, put(Kind::Hash, &format!("{field} 7")))),
+                1 => sets.push(cluster.run(node, remove(Kind::Hash, field))),
+                2 => sets.push(cluster.run(node, Command::Add(Counter::Field(field.into()), 3))),
+                3 => sets.push(cluster.write(node, &Body::Tombstone)),
+                4 => sets.push(cluster.run(node, Command::Expire(Some(u64::MAX - 1)))),
+                _ => _ = cluster.held[node].merge(earlier.get(&sets)),
+            }
+            let (held, mut expired) = (&cluster.held[node], cluster.held[node].clone());
+            expired.expire(u64::MAX);
+            let decoded: Siblings = postcard::from_bytes(&postcard::to_stdvec(held).expect("encodes")).expect("decodes");
+            for other in sets.iter().chain([&decoded, &expired]) {
+                prop_assert_eq!(other.digest() == held.digest(), other == held);
+            }
+            sets.push(held.clone());
+        }
+    }
+
     /// Deltas arrive in any order, twice, or not at all.
     #[test]
     fn the_order_of_deltas_does_not_matter(

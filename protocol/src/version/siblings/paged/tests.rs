@@ -168,6 +168,7 @@ fn assert_twins(store: &Store, [paged, inline]: &[Siblings; 2], mut query: Query
     assert_eq!(store.settled(inline).as_ref(), Some(paged), "equal entries have equal roots");
     let head = |it: &Siblings| (it.has_value(), it.expires_ms(), it.collection_bytes(), Vec::from_iter(it.stamps()));
     assert_eq!(head(paged), head(inline));
+    assert_eq!(store.settled(inline).and_then(|it| it.digest()), paged.digest());
     let (expected, mut words) = (inline.query(&query, usize::MAX, &Pager::none()), Vec::new());
     let found = loop {
         let mut found = store.run(|pager| paged.query(&query, 60, pager));
@@ -197,6 +198,7 @@ fn both_forms_hold_and_answer_the_same_under_commands_late_deltas_and_merges() {
     for seed in 0..60 {
         let (store, random, kind) = (&Store::tiny(), &mut Random(seed), Kind::ALL[seed as usize % 4]);
         let (mut replicas, mut sent) = (<[[Siblings; 2]; 3]>::default(), vec![<[Siblings; 2]>::default()]);
+        let mut digests = BTreeMap::new();
         for time in 0..100 {
             let node = random.below(3);
             let [paged, inline] = &mut replicas[node as usize];
@@ -231,6 +233,10 @@ fn both_forms_hold_and_answer_the_same_under_commands_late_deltas_and_merges() {
             let new = store.run(|pager| Trees::new(before.roots(), pager).lacked(paged.roots(), usize::MAX));
             assert_eq!(BTreeSet::from_iter(new.iter().map(|it| it.id())), &store.ids(paged) - &store.ids(&before));
             assert_twins(store, &replicas[node as usize], random.query(kind));
+            for set in &replicas[node as usize] {
+                let named = digests.entry(set.digest().expect("the set is settled")).or_insert_with(|| set.clone());
+                assert_eq!(named, set, "sets that differ have one digest");
+            }
         }
     }
 }
