@@ -344,7 +344,7 @@ impl Node {
             layout: Arc::clone(&last.layout),
             last: &last.own,
             epoch_floor,
-            storage: Arc::new(Storage::new(loaded, (1, env.options.cache_bytes()), 0, env.options.core)),
+            storage: Arc::new(Storage::new(loaded, 1, env.options.cache(), 0, env.options.core)),
             secret: [0; 32],
             identity: self.vouching(env, &last),
         };

@@ -10,6 +10,7 @@ mod variant;
 use std::collections::BTreeSet;
 use std::fmt;
 
+use quorate_node::replica::records::CacheSizes;
 use quorate_protocol::Defect;
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::options::{Awkward, Options as CoreOptions};
@@ -343,9 +344,13 @@ impl Options {
         restarting.iter().any(|kind| self.faults.contains(kind))
     }
 
-    /// Returns the bytes of memory that a node has for its caches.
-    pub(crate) fn cache_bytes(&self) -> usize {
-        if self.core.awkward.tiny_pages { self.random_of("cache", 0).pick(&[0, 32 << 10, 4 << 20]) } else { 0 }
+    /// Returns the memory that a node has for its caches.
+    pub(crate) fn cache(&self) -> CacheSizes {
+        let has_pages = self.core.awkward.tiny_pages;
+        CacheSizes {
+            decoded: if has_pages { self.random_of("cache", 0).pick(&[0, 32 << 10, 4 << 20]) } else { 0 },
+            encoded: self.random_of("encoded records", 0).pick(&[0, 0, 1 << 10, 1 << 20]),
+        }
     }
 
     /// Whether clients let values expire.

@@ -18,6 +18,7 @@
 //! - An absent record and the default record are the same thing.
 
 mod chains;
+mod encoded;
 mod slots;
 
 use std::ops::Deref;
@@ -45,6 +46,15 @@ const HELD_MAX: usize = 256;
 /// The number of further keys whose volatile state may be a promise alone. The `Accept` that follows soon writes the
 /// promise, and a full table then adds no sync.
 const PROMISES_MAX: usize = 32;
+
+/// The memory of the two tiers of the record cache, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct CacheSizes {
+    /// The memory for decoded records.
+    pub decoded: usize,
+    /// The memory for small records in their encoded form.
+    pub encoded: usize,
+}
 
 /// Where a change of a record is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,9 +139,9 @@ pub struct Records {
 }
 
 impl Records {
-    /// Creates an empty table with a cache of about `cache_bytes` bytes. The table hashes keys with `seed`.
-    pub(crate) fn within(cache_bytes: usize, seed: u64) -> Self {
-        Self { slots: Slots::within(cache_bytes, seed), ..Self::default() }
+    /// Creates an empty table with a cache of about these sizes. The table hashes keys with `seed`.
+    pub(crate) fn within(cache: CacheSizes, seed: u64) -> Self {
+        Self { slots: Slots::within(cache, seed), ..Self::default() }
     }
 
     /// Applies `transition` to the key's latest record, and writes the change together with the key's volatile state.

@@ -38,7 +38,7 @@ pub use self::trees::{Count, checkpoint, keep_checkpointing};
 use super::change_log::{self, ChangeLogs};
 use super::metadata::{Metadata, NodeRecord, Reserved};
 use super::pages::{Pages, has_outdated_state};
-use super::records::{Keeping, RecordStore, Records, Rest};
+use super::records::{CacheSizes, Keeping, RecordStore, Records, Rest};
 use super::traces::{Earlier, Traces};
 use crate::env::{CopyCursor, Disk, History, NotCached, PageWrite, Tables, Write};
 use crate::replica::watchers::Watchers;
@@ -105,15 +105,16 @@ pub struct Storage {
 
 impl Storage {
     /// Creates the storage. Keys are spread over `stripes` locks, by a hash with this `seed`. The stripes share
-    /// `cache_bytes` for decoded records.
+    /// the memory of the record `cache`.
     ///
     /// # Panics
     /// If `stripes` is not a power of two.
     #[must_use]
-    pub fn new(loaded: Loaded, (stripes, cache_bytes): (usize, usize), seed: u64, options: Options) -> Self {
+    pub fn new(loaded: Loaded, stripes: usize, cache: CacheSizes, seed: u64, options: Options) -> Self {
         assert!(stripes.is_power_of_two(), "a mask chooses the stripe");
+        let share = CacheSizes { decoded: cache.decoded / stripes, encoded: cache.encoded / stripes };
         Self {
-            stripes: (0..stripes).map(|_| Records::within(cache_bytes / stripes, seed).into()).collect(),
+            stripes: (0..stripes).map(|_| Records::within(share, seed).into()).collect(),
             seed,
             trees: Trees::new(loaded.journal.trees, loaded.journal.changes).into(),
             wiping: Mutex::default(),
@@ -126,7 +127,7 @@ impl Storage {
             metadata: loaded.metadata.into(),
             copies: loaded.copies.into(),
             prefixes: Prefixes::new(loaded.journal.prefixes),
-            pages: Pages::new(cache_bytes.min(PAGE_CACHE_BYTES_MAX) / 2, options),
+            pages: Pages::new(cache.decoded.min(PAGE_CACHE_BYTES_MAX) / 2, options),
             incarnation: loaded.runs.current(),
             peers: PeerIncarnations::new(loaded.peers),
             watchers: Watchers::new(loaded.runs.current(), options),

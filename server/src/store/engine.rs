@@ -336,7 +336,7 @@ impl Engine {
         options: &StoreOptions,
         open: impl FnOnce(Vec<ColumnFamilyDescriptor>) -> Result<DB, rocksdb::Error>,
     ) -> Result<Self, rocksdb::Error> {
-        let blocks = Cache::new_lru_cache(options.block_cache_bytes);
+        let blocks = Cache::new_lru_cache(options.blocks_bytes());
         // If the tables cannot be listed, opening says why.
         let listed = DB::list_cf(settings, path).unwrap_or_default();
         let tables =
@@ -368,7 +368,7 @@ impl Engine {
     pub(super) fn forget_blocks(&self, options: &StoreOptions) {
         let mut blocks = self.blocks.clone();
         blocks.set_capacity(0);
-        blocks.set_capacity(options.block_cache_bytes);
+        blocks.set_capacity(options.blocks_bytes());
     }
 
     /// Lets RocksDB compact tables automatically. RocksDB does not do so before this call.
@@ -382,7 +382,7 @@ impl Engine {
 
     /// Partitions the indexes of further files, once whole ones would crowd the block cache.
     pub(super) fn fit_index(&self, options: &StoreOptions) {
-        let is_large = || self.table_bytes(&self.records()) / WHOLE_INDEX_FACTOR > options.block_cache_bytes as u64;
+        let is_large = || self.table_bytes(&self.records()) / WHOLE_INDEX_FACTOR > options.blocks_bytes() as u64;
         if !self.has_partitioned_index.load(Ordering::Relaxed) && is_large() {
             // Setting the option fails on a full disk, where no file is written either.
             let is_set = self.db.set_options(&[("block_based_table_factory", PARTITIONED_INDEX)]).is_ok();

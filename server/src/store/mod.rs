@@ -298,8 +298,8 @@ impl Store {
             .map_err(|error| directory::not_opened(directory, error))?;
         let (journal, traces) = (index::replay_journal(&database), index::load_traces(&database, last.own.boot));
         let loaded = Loaded { metadata, runs: runs.clone(), peers, purged, copies, journal, traces };
-        let cache = (Self::STRIPES, options.record_cache_bytes());
-        let storage = Arc::new(Storage::new(loaded, cache, rand::random(), options.rules));
+        let storage =
+            Arc::new(Storage::new(loaded, Self::STRIPES, options.record_cache(), rand::random(), options.rules));
         let opened = Opened {
             storage: Arc::clone(&storage),
             boot: record.boot,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_node::replica::records::CacheSizes;
 use quorate_protocol::membership::layout::Layout;
 
 /// Sizes and limits of one store.
@@ -12,7 +13,8 @@ use quorate_protocol::membership::layout::Layout;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreOptions {
     /// Bytes of decompressed blocks, indexes and filters kept in memory. Choose what is left after the memtables; point
-    /// reads that miss it decompress one block. It also sizes the caches of decoded records and pages.
+    /// reads that miss it decompress one block. From 32 MiB on, half of these bytes hold encoded records. The
+    /// caches of decoded records and pages come on top, and follow this size.
     pub block_cache_bytes: usize,
     /// The bytes of one memtable. Larger memtables make fewer, larger files and a longer replay after a crash. All
     /// tables are flushed when one memtable has this size, or all together have twice this size.
@@ -72,8 +74,15 @@ impl StoreOptions {
         super::commit::parallel::threads(self.cores)
     }
 
-    /// The memory for decoded records. Blocks hold more records in a byte, so they get most of a large machine.
-    pub(super) fn record_cache_bytes(&self) -> usize {
-        self.block_cache_bytes.min(512 << 20).max(self.block_cache_bytes / 6)
+    /// The memory of the record cache. Encoded records and blocks hold more records in a byte than decoded ones, so
+    /// they get most of a large machine.
+    pub(super) fn record_cache(&self) -> CacheSizes {
+        let decoded = self.block_cache_bytes.min(512 << 20).max(self.block_cache_bytes / 6);
+        CacheSizes { decoded, encoded: self.block_cache_bytes - self.blocks_bytes() }
+    }
+
+    /// The part of `block_cache_bytes` that RocksDB gets. Encoded records get half of a cache that is large enough.
+    pub(super) fn blocks_bytes(&self) -> usize {
+        if self.block_cache_bytes < 32 << 20 { self.block_cache_bytes } else { self.block_cache_bytes / 2 }
     }
 }

@@ -3,6 +3,8 @@
 //! **Promise.** *Dirty* slots, which have a pending write or volatile state, never lose either. Other records are
 //! evicted by the *clock* algorithm: the hand evicts a record that was not used since the hand last passed.
 //!
+//! An evicted record stays [encoded](super::encoded) if it is small.
+//!
 //! A table may have millions of records, so only the hand walks them. A wipe begins a new *generation*, in which the
 //! records of earlier ones count as absent.
 
@@ -13,7 +15,8 @@ use quorate_protocol::{KeyRecord, Siblings};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::chains::Chains;
-use crate::replica::records::RecordStore;
+use super::encoded::{Encoded, EncodedRecords};
+use crate::replica::records::{CacheSizes, RecordStore};
 use crate::replica::write_queue::WriteSeq;
 
 /// The least capacity of a table, apart from pending writes.
@@ -26,6 +29,9 @@ const LARGE_PART: usize = 4;
 /// for each further sibling, entry of a collection, or remembered operation.
 const STATE_BYTES: usize = 896;
 const ITEM_BYTES: usize = 320;
+
+/// A record whose decoded form takes more memory than this is not kept encoded.
+const ENCODED_BYTES_MAX: u32 = 8 << 10;
 
 /// A key's volatile state.
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +51,9 @@ pub(super) struct Slot {
     pub(super) held: Option<Held>,
     /// The footprint of `written`, if a write has computed it.
     pub(super) footprint: Option<Footprint>,
-    /// The memory that `written` takes, in bytes.
+    /// The bytes from which `written` was decoded, until the next write. They spare the eviction an encoding.
+    encoded: Option<Encoded>,
+    /// The memory that `written` and `encoded` take, in bytes.
     bytes: u32,
     generation: u64,
     /// The slot's index in [`Slots::dirty`], while the slot is dirty.
@@ -65,6 +73,7 @@ impl Slot {
             pending,
             held,
             footprint,
+            encoded: None,
             bytes,
             generation,
             dirty_at,
@@ -94,6 +103,7 @@ impl Slot {
             Some(written) => Ok(written),
             absent @ None => {
                 let (record, bytes) = read(&self.key)?;
+                self.encoded = None;
                 (self.bytes, self.footprint, self.evict_when_durable) =
                     (memory(&self.key, &record, bytes), None, false);
                 Ok(absent.insert(record))
@@ -101,13 +111,22 @@ impl Slot {
         }
     }
 
-    /// Notes a pending write, which includes the volatile state. The first eventual write of a key is not cached: a
-    /// bulk load or a rebalancing would evict the keys that are in use.
+    /// Takes the record from the second tier of the cache. That counts as preloading.
+    fn restore(&mut self, encoded: Encoded) {
+        let read = |_: &StorageKey| encoded.decode().map(|record| (record, 2 * encoded.memory())).ok_or(());
+        if self.preload(read).is_some() {
+            self.encoded = Some(encoded);
+        }
+    }
+
+    /// Notes a pending write, which includes the volatile state. The first eventual write of a key is not kept decoded:
+    /// a bulk load or a rebalancing would evict the keys that are in use.
     pub(super) fn queued(&mut self, seq: WriteSeq, record: KeyRecord, bytes: usize, footprint: Option<Footprint>) {
         self.evict_when_durable =
             self.written.as_ref().is_some_and(KeyRecord::is_empty) && record.paxos.accepted.is_none();
         (self.bytes, self.footprint) = (memory(&self.key, &record, bytes), footprint);
         (self.written, self.pending, self.held) = (Some(record), Some(seq), None);
+        self.encoded = None;
     }
 
     /// Returns the volatile state, which memory holds beyond the last write.
@@ -162,6 +181,7 @@ pub(super) struct Slots {
     held: usize,
     cached_bytes: usize,
     bytes_max: usize,
+    encoded: EncodedRecords,
     generation: u64,
     /// Where the last eviction search stopped.
     hand: usize,
@@ -170,9 +190,9 @@ pub(super) struct Slots {
 }
 
 impl Slots {
-    /// A table whose records take about `bytes_max`.
-    pub(super) fn within(bytes_max: usize, seed: u64) -> Self {
-        Self { bytes_max, seed, ..Self::default() }
+    /// A table whose records take about these sizes.
+    pub(super) fn within(sizes: CacheSizes, seed: u64) -> Self {
+        Self { bytes_max: sizes.decoded, encoded: EncodedRecords::within(sizes.encoded), seed, ..Self::default() }
     }
 
     #[inline]
@@ -184,8 +204,32 @@ impl Slots {
     pub(super) fn update<T>(&mut self, key: &StorageKey, work: impl FnOnce(&mut Slot) -> T) -> T {
         if !self.has_record(key) {
             self.last = self.prepare(key);
+            self.restore(self.last);
         }
         self.update_at(self.last, work)
+    }
+
+    /// Gives a slot its record from the second tier, if the record is there.
+    fn restore(&mut self, at: usize) {
+        let key = &self.slots[at].key;
+        if self.encoded.is_on()
+            && let Some(encoded) = self.encoded.take(key, self.hash(key), self.generation)
+        {
+            self.slots[at].restore(encoded);
+            self.cached_bytes += self.slots[at].usage().cached_bytes;
+        }
+    }
+
+    /// Takes a durable record from its slot, and keeps the record in the second tier if it is small.
+    fn demote(&mut self, at: usize) {
+        let slot = &mut self.slots[at];
+        let (record, encoded) = (slot.written.take(), slot.encoded.take());
+        let is_kept = self.encoded.is_on() && slot.generation == self.generation && slot.bytes <= ENCODED_BYTES_MAX;
+        if let Some(record) = record.filter(|record| is_kept && !record.is_empty()) {
+            let encode = || Encoded::of(&slot.key, &record, self.generation, &mut self.encoded.buffer);
+            let encoded = encoded.unwrap_or_else(encode);
+            self.encoded.insert(self.hash(&self.slots[at].key), encoded);
+        }
     }
 
     /// Returns whether the table has a key's record. If so, the key's slot becomes the slot that was used last.
@@ -235,14 +279,14 @@ impl Slots {
 
     /// Evicts records until the table is within its capacity.
     pub(super) fn evict(&mut self) {
-        let generation = self.generation;
         while self.cached_bytes > self.capacity() {
             self.hand = (self.hand + 1) % self.slots.len();
-            self.update_at(self.hand, |slot| {
-                if slot.pending.is_none() && (!std::mem::take(&mut slot.was_used) || slot.generation != generation) {
-                    slot.written = None;
-                }
-            });
+            let slot = &mut self.slots[self.hand];
+            let before = slot.usage();
+            if slot.pending.is_none() && (!std::mem::take(&mut slot.was_used) || slot.generation != self.generation) {
+                self.demote(self.hand);
+            }
+            self.recount(self.hand, before);
         }
     }
 
@@ -291,8 +335,9 @@ impl Slots {
         let (large_bytes, slot) = (self.capacity() / LARGE_PART, &mut self.slots[at]);
         let is_spent = slot.evict_when_durable || (slot.bytes as usize > large_bytes && !slot.is_preloaded);
         if is_spent && slot.pending.is_none() {
-            slot.written = None;
+            self.demote(at);
         }
+        let slot = &mut self.slots[at];
         let (after, dirty_at, has_record) = (slot.usage(), slot.dirty_at, slot.written.is_some());
         self.held = self.held + usize::from(after.is_held) - usize::from(before.is_held);
         self.cached_bytes = self.cached_bytes - before.cached_bytes + after.cached_bytes;
@@ -319,7 +364,8 @@ impl Slots {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use quorate_protocol::BucketId;
+    use quorate_protocol::replica::record::OwnDots;
+    use quorate_protocol::{BucketId, KeyEpoch};
     use quorate_ring::PartitionId;
 
     use super::*;
@@ -394,9 +440,39 @@ pub(super) mod tests {
         assert!(!is_cached(&mut slots, 1) && slots.held_keys(|_| true) == [key(1)]);
     }
 
+    /// The model is a disk, on which each key has the number of its last write.
+    #[test]
+    fn the_second_tier_never_shows_a_replaced_or_wiped_record() {
+        let mut slots = Slots::within(CacheSizes { decoded: 0, encoded: 60_000 }, 7);
+        let record = |n: u64| KeyRecord { own: Some(OwnDots { epoch: KeyEpoch(1), n }), ..KeyRecord::default() };
+        let (mut disk, mut restored) = (vec![KeyRecord::default(); 1_000], 0);
+        for step in 0..100_000_u64 {
+            let drawn = xxh3_64_with_seed(&step.to_le_bytes(), 0) as usize;
+            let n = drawn % disk.len();
+            if (drawn >> 40).is_multiple_of(5_000) {
+                slots.forget(key(n).part());
+                disk.iter_mut().skip(n % 2).step_by(2).for_each(|it| *it = KeyRecord::default());
+            }
+            let was_decoded = slots.has_record(&key(n));
+            slots.update(&key(n), |slot| {
+                restored += usize::from(!was_decoded && slot.written.is_some());
+                assert_eq!(slot.read(|_| Ok::<_, ()>((disk[n].clone(), 100))), Ok(&disk[n]));
+                match (drawn >> 20) % 4 {
+                    0 => {
+                        disk[n] = if (drawn >> 30).is_multiple_of(9) { KeyRecord::default() } else { record(step) };
+                        slot.queued(WriteSeq(step), disk[n].clone(), 100, None);
+                    }
+                    _ => slot.pending = None,
+                }
+            });
+        }
+        audit(&slots);
+        assert!(restored > 10_000, "{restored}");
+    }
+
     #[test]
     fn more_memory_keeps_more_records() {
-        let mut slots = Slots::within(3_000 * SMALL, 7);
+        let mut slots = Slots::within(CacheSizes { decoded: 3_000 * SMALL, encoded: 0 }, 7);
         (0..5_000).for_each(|n| keep(&mut slots, n, 100));
         slots.evict();
         assert_eq!((0..5_000).filter(|n| slots.find(&key(*n)).is_some()).count(), 3_000);
