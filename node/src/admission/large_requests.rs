@@ -250,7 +250,7 @@ async fn size_on_disk(node: &Node<impl Env>, key: &StorageKey) -> usize {
     is_loaded.then(|| read_size(node, key, true)).flatten().unwrap_or(0)
 }
 
-fn read_size(node: &Node<impl Env>, key: &StorageKey, may_wait: bool) -> Option<usize> {
+pub(crate) fn read_size(node: &Node<impl Env>, key: &StorageKey, may_wait: bool) -> Option<usize> {
     let queue = &node.memory.large_requests;
     let bytes = node.disk.access(|disk| Ok(node.storage.value_bytes(disk, key, may_wait))).ok()??;
     if queue.is_large(bytes) {

@@ -32,7 +32,7 @@ use crate::coordinator::request::{Request, WritePolicy};
 use crate::coordinator::run_own;
 use crate::env::{Detail, Ending, Event, Op};
 use crate::replica::loading::is_in_memory;
-use crate::transaction::commit::{Commit, FAR_KEYS_AT_ONCE, KeyAnswer, Resolution};
+use crate::transaction::commit::{Commit, KeyAnswer, MANY_KEYS_AT_ONCE, Resolution};
 use crate::transaction::coordinator;
 use crate::transaction::staging::Staging;
 use crate::{Env, Node};
@@ -91,7 +91,7 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
         let names: usize = keys.iter().map(|name| name.key.len()).sum();
         let values: usize = parts.iter().flat_map(Part::values).map(Bytes::len).sum();
         let names_of_vote = if bulk.is_some() { 2 * names / keys.len() } else { names };
-        let further = keys.len().min(FAR_KEYS_AT_ONCE) * (names_of_vote + PROPOSER_BYTES)
+        let further = keys.len().min(MANY_KEYS_AT_ONCE) * (names_of_vote + PROPOSER_BYTES)
             + TRANSACTION_READ_BYTES_MAX.min(reads * READ_BYTES);
         let work_bytes = values + keys.len() * (names + KEY_BYTES);
         let _permit = permit.with_memory(node, names + values + size_of_val(&parts[..]))?;

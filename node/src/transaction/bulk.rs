@@ -30,11 +30,11 @@ use quorate_protocol::transaction::key_names::{KeyNames, Role};
 use quorate_protocol::transaction::votes::{KeyName, Transaction};
 
 use super::commit::{
-    Commit, FAR_KEYS_AT_ONCE, KeyAnswer, KeyResponse, Registers, Resolution, aborted_by, is_applied, is_forgotten,
+    Commit, KeyAnswer, KeyResponse, MANY_KEYS_AT_ONCE, Registers, Resolution, aborted_by, is_applied, is_forgotten,
 };
 
 /// Keys that are asked at a time. No vote reads values, or brings many names.
-const AT_ONCE: usize = FAR_KEYS_AT_ONCE;
+const AT_ONCE: usize = MANY_KEYS_AT_ONCE;
 
 /// Why an attempt does not commit.
 #[derive(Debug)]

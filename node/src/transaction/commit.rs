@@ -46,8 +46,8 @@ const OPTIMISTIC_MS: u64 = 200;
 /// Keys that are asked at a time. Each may have a megabyte to read or to write.
 const KEYS_AT_ONCE: usize = 32;
 
-/// The number of keys that are asked at a time if rounds may wait for another region.
-pub(crate) const FAR_KEYS_AT_ONCE: usize = 128;
+/// The number of keys that are asked at a time if the keys are small, or if rounds may wait for another region.
+pub(crate) const MANY_KEYS_AT_ONCE: usize = 128;
 
 /// A result of a function up to this length, such as a number, is never dropped.
 const SHORT_RESULT_BYTES: usize = 1 << 10;
@@ -67,8 +67,8 @@ pub trait Registers {
     fn is_full(&self, _: &KeyName) -> bool {
         false
     }
-    /// Whether rounds may wait for another region. More keys are then asked at once.
-    fn is_far(&self) -> bool {
+    /// Whether these keys are known to be small, or their rounds may wait for another region.
+    fn may_ask_many(&self, _: &[KeyName]) -> bool {
         false
     }
 
@@ -178,7 +178,7 @@ impl Tally {
             async move { (index, response.await) }
         };
         let asked: Vec<_> = keys.iter().enumerate().map(ask).collect();
-        let mut asked = stream::iter(asked).buffer_unordered(keys_at_once(registers));
+        let mut asked = stream::iter(asked).buffer_unordered(keys_at_once(registers, keys));
         let mut tally = Self(vec![None; keys.len()]);
         let (mut bytes, mut result_bytes) = (0, 0);
         while let Some((index, mut response)) = asked.next().await {
@@ -293,8 +293,8 @@ pub(crate) fn is_long(transaction: &Transaction) -> bool {
     transaction.keys.count() > KEYS_AT_ONCE || transaction.is_bulk()
 }
 
-fn keys_at_once(registers: &impl Registers) -> usize {
-    if registers.is_far() { FAR_KEYS_AT_ONCE } else { KEYS_AT_ONCE }
+fn keys_at_once(registers: &impl Registers, keys: &[KeyName]) -> usize {
+    if keys.len() > KEYS_AT_ONCE && registers.may_ask_many(keys) { MANY_KEYS_AT_ONCE } else { KEYS_AT_ONCE }
 }
 
 fn value_bytes(siblings: &Siblings) -> usize {
@@ -419,7 +419,7 @@ async fn snapshot(
 /// The versions of some keys, each read by itself.
 async fn read_all(registers: &impl Registers, keys: &[KeyName]) -> Result<Vec<PaxosState>, Failure> {
     let reads: Vec<_> = keys.iter().map(|key| read(registers, key)).collect();
-    let (mut found, mut bytes) = (stream::iter(reads).buffered(keys_at_once(registers)), 0);
+    let (mut found, mut bytes) = (stream::iter(reads).buffered(keys_at_once(registers, keys)), 0);
     let mut states = Vec::with_capacity(keys.len());
     while let Some(state) = found.try_next().await? {
         bytes += value_bytes(&state.siblings);
@@ -456,7 +456,7 @@ async fn send_outcome(registers: &impl Registers, transaction: &Transaction, is_
     let all = transaction.keys.to_vec();
     let send = |key| registers.change(key, Some(transaction.id), Change::Outcome { is_committed });
     let mut all_know = true;
-    for keys in all.chunks(keys_at_once(registers)) {
+    for keys in all.chunks(keys_at_once(registers, &all)) {
         all_know &= join_all(keys.iter().map(send)).await.iter().all(Result::is_ok);
     }
     if all_know {

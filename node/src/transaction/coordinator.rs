@@ -1,12 +1,15 @@
 //! The transaction coordinator: runs the [commit protocol](super::commit) against the keys of the cluster.
 //!
-//! A step at a key goes to the key's first replica that is up and not [impaired](impairment), as the requests of
-//! clients do. So all proposals for a key meet in one queue. Each region has its own first replica. If that replica
-//! does not answer, this node proposes. A replica proposes a transaction of one key itself, as it does with the other
-//! writes that it gets.
+//! A replica of a key proposes the key's steps itself. So the steps of many keys share messages and syncs.
+//!
+//! But proposers compete for a key that several nodes change. So if another node has just changed the key, or this node
+//! is no replica, a step goes to the key's first replica that is up and not [impaired](impairment), as the requests of
+//! clients do. All proposals for a busy key then meet in one queue. Each region has its own first replica. If that
+//! replica does not answer, this node proposes.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::{Either, maybe_done, select};
@@ -16,20 +19,22 @@ use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::api::message::Aborted;
 use quorate_protocol::api::since;
 use quorate_protocol::api::validate::{self, check_issued, check_transaction};
-use quorate_protocol::paxos::Change;
 use quorate_protocol::paxos::operation::Decision;
+use quorate_protocol::paxos::{Accepted, Change};
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
 use quorate_protocol::{Attempt, Level, OpId, Options, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
+use crate::admission::large_requests;
 use crate::coordinator::request::{Operation, Request, Response};
 use crate::membership::{impairment, stalls};
 use crate::message::{FINISHED_MAX, NoAnswer, Proposal, TaskRequest, TaskResponse};
+use crate::replica::loading::is_in_memory;
 use crate::replica::pages::fetch::whole;
 use crate::task::lock;
-use crate::transaction::commit::{Arbiter, Commit, KeyResponse, Registers, Resolution};
+use crate::transaction::commit::{Arbiter, Commit, KeyResponse, MANY_KEYS_AT_ONCE, Registers, Resolution};
 use crate::transaction::running::is_tracked;
 use crate::transaction::staging::Staging;
 use crate::transaction::{bulk, commit};
@@ -44,6 +49,12 @@ const RETRY_AFTER: u64 = 20_000;
 /// The longest pause before a retry. The pause doubles up to this limit while nodes are overloaded, because each try
 /// may load a large record.
 const RETRY_AFTER_MAX: u64 = 320_000;
+
+/// How long a key counts as busy after another node has changed it, in milliseconds.
+const BUSY_MS: u64 = 1_000;
+
+/// The most bytes of a key that counts as small.
+const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// Checks a client's transaction.
 ///
@@ -143,6 +154,24 @@ fn first_replica(node: &Node<impl Env>, key: &KeyName) -> NodeId {
     replicas(node, key).and_then(|replicas| replicas.iter().filter(answers).min_by_key(rank)).unwrap_or(node.me())
 }
 
+fn is_replica(node: &Node<impl Env>, key: &KeyName) -> bool {
+    node.partition(node.locate(key.bucket, &key.key).part()).is_some_and(|partition| partition.role.is_listed())
+}
+
+/// Whether this node is a sound replica of a key, and no other node has just changed the key.
+fn may_propose_here(node: &Node<impl Env>, name: &KeyName) -> bool {
+    let key = &node.locate(name.bucket, &name.key);
+    let is_busy_elsewhere = |last: Arc<Accepted>| {
+        let is_recent = || last.state.once.latest_ms() + BUSY_MS > node.latest_ms();
+        last.ballot.node != node.me() && (last.state.votes.is_held() || is_recent())
+    };
+    let accepted = || node.with_record(key, |records, store| records.accepted(store, key));
+    is_replica(node, name)
+        && impairment::missed_by(node, node.me()) == 0
+        && is_in_memory(node, key)
+        && accepted().is_ok_and(|last| !last.is_some_and(is_busy_elsewhere))
+}
+
 /// Has this node's coordinator take a step at a key.
 ///
 /// # Errors
@@ -223,7 +252,7 @@ impl<E: Env> Registers for Cluster<'_, E> {
         let deadline = self.deadline.unwrap_or_else(|| node.now().after(node.agree_within()));
         let is_alone =
             matches!(&change, Change::Vote(transaction, _) if transaction.keys.count() == 1 && !transaction.is_bulk());
-        let begins_here = is_alone && replicas(node, key).is_some_and(|all| all.iter().any(|it| it == node.me()));
+        let begins_here = if is_alone { is_replica(node, key) } else { may_propose_here(node, key) };
         let mut replica = if begins_here { node.me() } else { first_replica(node, key) };
         let (mut was_sent, mut pause) = (false, RETRY_AFTER);
         loop {
@@ -262,8 +291,14 @@ impl<E: Env> Registers for Cluster<'_, E> {
         }
     }
 
-    fn is_far(&self) -> bool {
-        self.node.peers.has_far() || self.node.peers.round_trip_micros() > 0
+    fn may_ask_many(&self, keys: &[KeyName]) -> bool {
+        let node = self.node;
+        let is_small = |name: &KeyName| {
+            let bytes = || large_requests::read_size(node, &node.locate(name.bucket, &name.key), false);
+            is_replica(node, name) && bytes().is_some_and(|bytes| bytes <= SMALL_BYTES_MAX)
+        };
+        let are_small = || keys.len() <= MANY_KEYS_AT_ONCE && keys.iter().all(is_small);
+        node.peers.has_far() || node.peers.round_trip_micros() > 0 || are_small()
     }
 
     fn is_full(&self, KeyName { bucket, key }: &KeyName) -> bool {
@@ -294,8 +329,15 @@ impl<E: Env> Registers for Cluster<'_, E> {
     fn finished(&self, transaction: &Transaction) {
         let (node, shared) = (self.node, &self.node.transactions);
         node.finished(&[transaction.id]);
-        let replicas: BTreeSet<NodeId> = transaction.keys.iter().map(|key| first_replica(node, &key)).collect();
-        for replica in replicas.into_iter().filter(|replica| *replica != node.me()) {
+        // Where one replica of a key coordinates transactions, the others probably do too.
+        let mut proposers = BTreeSet::new();
+        for key in transaction.keys.iter() {
+            match replicas(node, &key).filter(|replicas| replicas.contains(node.me())) {
+                Some(replicas) => proposers.extend(replicas.iter()),
+                None => _ = proposers.insert(first_replica(node, &key)),
+            }
+        }
+        for replica in proposers.into_iter().filter(|replica| *replica != node.me()) {
             let mut finished = shared.finished();
             let ids = finished.entry(replica).or_default();
             ids.extend((ids.len() < FINISHED_MAX).then_some(transaction.id));
