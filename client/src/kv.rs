@@ -8,6 +8,7 @@ pub(crate) mod feed;
 pub(crate) mod get;
 pub(crate) mod json;
 pub(crate) mod key_text;
+#[cfg(feature = "internal")]
 mod local;
 mod pin;
 pub(crate) mod query;

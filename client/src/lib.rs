@@ -164,6 +164,7 @@ pub use session::barrier::{Barrier, InvalidBarrier};
 pub use session::{LineProblem, SESSION_KEYS_MAX, Session, SessionTextError};
 pub use transaction::Transaction;
 pub use transaction::commit::Commit;
+#[cfg(feature = "internal")]
 #[doc(hidden)]
 pub use transaction::drafts::Drafts;
 pub use transaction::log::{Consumer, Entry, Follow, Log, LogError};

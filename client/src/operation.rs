@@ -1,18 +1,19 @@
 //! Operations: the settings, checks, routing and errors that all requests share.
 //!
-//! `driver` sends the attempts, `clock` keeps the deadline, `ids` issues operation ids, and `cluster_time` gives the
-//! ids their issue time.
+//! `driver` sends the attempts, `local` tries the node in this process first, `clock` keeps the deadline, `ids` issues
+//! operation ids, and `cluster_time` gives the ids their issue time.
 
 pub(crate) mod clock;
 pub(crate) mod cluster_time;
 pub(crate) mod driver;
 mod ids;
+pub(crate) mod local;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::api::failure::{Reason, Sized};
+use quorate_protocol::api::failure::{Failure, Reason, Sized};
 use quorate_protocol::api::validate::{check_key, check_length, check_ttl};
 use quorate_protocol::client::idempotency;
 use quorate_protocol::client::retry::Nature;
@@ -31,7 +32,7 @@ use crate::net::conditions::Limit;
 use crate::net::routing;
 use crate::net::topology::Snapshot;
 use crate::operation::clock::Budget;
-use crate::operation::driver::{Driven, Ended, KeyRead, Request, drive};
+use crate::operation::driver::{Driven, Ended, Request, drive};
 use crate::operation::ids::Issued;
 use crate::session::{Full, Session, Turn, barrier};
 use crate::transaction::drafts::Drafts;
@@ -349,36 +350,6 @@ impl Inner {
         self.clock.budget(self.link_settings.time_for(deadline))
     }
 
-    /// Fast path for a read that the node in this process coordinates. That node answers by the deadline, and a read
-    /// has no effect, so it needs no timers and no record of attempts. On `None`, the caller sends it as usual.
-    pub(crate) async fn read_here<R: KeyRead>(
-        self: &Arc<Self>,
-        request: &R,
-        via: Option<NodeId>,
-        snapshot: &Snapshot,
-        budget: Budget,
-    ) -> Option<Result<R::Reply, Ended>> {
-        let node = self.link_settings.local.as_ref().filter(|node| Some(node.id()) == via)?;
-        let request = request.sent_as(Attempt(0), None, budget.micros_left());
-        match R::answer(node.call(request.message()).await.ok()?)? {
-            Ok(reply) => {
-                if R::receipt(&reply).is_some_and(|receipt| receipt.epoch > snapshot.ring.epoch()) {
-                    self.refresh_soon();
-                }
-                Some(Ok(reply))
-            }
-            Err(failure) if budget.micros_left() == 0 => Some(Err(Ended {
-                outcome: failure.outcome,
-                failure: Some((node.id(), failure)),
-                unreached: Vec::new(),
-                silent: Vec::new(),
-                timed_out: true,
-                forgotten_until_ms: None,
-            })),
-            Err(_) => None,
-        }
-    }
-
     /// Routes and runs one request about a partition. If `via` names a node, the request goes to that node alone.
     ///
     /// # Panics
@@ -400,6 +371,19 @@ impl Inner {
     /// If the cluster has no node `via`.
     pub(crate) async fn send<R: Request>(
         self: &Arc<Self>,
+        request: &R,
+        (snapshot, info): (&Snapshot, &BucketProperties),
+        partition: PartitionId,
+        via: Option<NodeId>,
+        budget: Budget,
+    ) -> Driven<R::Reply> {
+        self.send_after(None, request, (snapshot, info), partition, via, budget).await
+    }
+
+    /// Like [`Self::send`]. With a `first_failure`, the node `via` has had the first attempt.
+    async fn send_after<R: Request>(
+        self: &Arc<Self>,
+        first_failure: Option<Box<Failure>>,
         request: &R,
         (snapshot, info): (&Snapshot, &BucketProperties),
         partition: PartitionId,
@@ -431,7 +415,7 @@ impl Inner {
         }
         let is_far = snapshot.is_far(candidates[0].node, level)
             || (snapshot.regions.is_empty() && self.link_settings.round_trip_micros() > 0);
-        let driven = drive((request, info.level, is_far), &candidates, self, budget, draw, None).await;
+        let driven = drive((request, info.level, is_far), &candidates, self, budget, draw, first_failure).await;
         let receipt = driven.result.as_ref().ok().and_then(R::receipt);
         // A failure carries no ring epoch, and a stale ring may have caused it.
         let has_failed = driven

@@ -196,27 +196,32 @@ impl Transaction {
 
     /// The hash under a key, within this transaction. Each of its calls counts as a read of the key.
     pub fn hash(&self, key: impl AsRef<[u8]>) -> Hash {
-        self.collections().hash(key)
+        self.drafted().hash(key)
     }
 
     /// The set under a key, within this transaction. Each of its calls counts as a read of the key.
     pub fn set(&self, key: impl AsRef<[u8]>) -> Set {
-        self.collections().set(key)
+        self.drafted().set(key)
     }
 
     /// The sorted set under a key, within this transaction. Each of its calls counts as a read of the key.
     pub fn sorted_set(&self, key: impl AsRef<[u8]>) -> SortedSet {
-        self.collections().sorted_set(key)
+        self.drafted().sorted_set(key)
     }
 
     /// The list under a key, within this transaction. Each of its calls counts as a read of the key.
     pub fn list(&self, key: impl AsRef<[u8]>) -> List {
-        self.collections().list(key)
+        self.drafted().list(key)
     }
 
     /// See [`Drafts::enter`].
+    #[cfg(feature = "internal")]
     #[doc(hidden)]
     pub fn collections(&self) -> Bucket {
+        self.drafted()
+    }
+
+    fn drafted(&self) -> Bucket {
         self.drafts.enter(&self.commit.bucket).deadline(self.budget.total_left())
     }
 

@@ -77,14 +77,9 @@ impl Get {
             micros_left: 0,
             shows_newest: false,
         };
-        let result = match target.inner.read_here(&request, target.settings.via, &snapshot, budget).await {
-            Some(result) => result,
-            None => {
-                let partition = snapshot.ring.partitions().of_key(&target.key);
-                Box::pin(target.inner.run(&request, (&snapshot, &info), partition, target.settings.via, budget)).await
-            }
-        };
-        let reply = result.map_err(|ended| ended.into_error(target.operation(Verb::Get, Some(&info), None), budget))?;
+        let result = target.inner.run_local_first(&request, &snapshot, &info, target.settings.via, budget).await;
+        let (reply, _) =
+            result.map_err(|ended| ended.into_error(target.operation(Verb::Get, Some(&info), None), budget))?;
         if let Some(guard) = guard {
             guard.remember(reply.context.clone(), !reply.siblings.is_empty());
         }

@@ -1,18 +1,13 @@
-//! Local writes: a gateway's put goes straight to the node in the same process.
-//!
-//! The local node answers by the deadline, so the first attempt needs no routing and no timers. If that attempt fails,
-//! the usual [driver](drive) takes over as if the driver had sent the attempt itself.
+//! Plain puts of a gateway: a put that needs no builder, session or request slot, and returns no context.
 
 use bytes::Bytes;
-use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::api::validate::check_key;
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{Attempt, Body, BucketProperties, Level, Scope};
-use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, WriteContext, WriteRequest};
+use quorate_rpc::kv::{WriteContext, WriteRequest};
 
 use crate::error::{Error, Verb};
 use crate::net::link::Link;
-use crate::operation::driver::drive;
 use crate::operation::{Settings, check_value};
 use crate::{Bucket, Token};
 
@@ -31,14 +26,13 @@ impl Bucket {
         let Self { inner, settings, .. } = self;
         let node = inner.link_settings.local.as_ref().filter(|node| Some(node.id()) == settings.via)?;
         check_key(key).and(check_value(body.value()?)).ok()?;
-        // The node's clock first: the attempt must begin no later than the driver assumes.
-        let (tick, budget) = (node.tick(), inner.budget(settings.deadline));
+        let budget = inner.budget(settings.deadline);
         let (snapshot, info) = inner.bucket(&self.name, budget).await.ok()?;
-        let (link, micros_left) = (snapshot.links.get(&node.id())?, budget.micros_left());
+        let link = snapshot.links.get(&node.id())?;
         let level = self.plain_level(&info, link).filter(|_| snapshot.regions.is_empty())?;
         let now_ms = node.time()?.earliest_ms;
         let op = inner.lanes.lock().issue_eventual(now_ms);
-        let request = || WriteRequest {
+        let request = WriteRequest {
             bucket: info.id,
             key: key.clone(),
             body: body.clone(),
@@ -49,21 +43,14 @@ impl Bucket {
             op,
             attempt: Attempt(0),
             session: None,
-            micros_left,
-            begin_by: Some(tick + inner.options.begin_micros.min(micros_left)),
+            micros_left: 0,
+            begin_by: None,
             edit: None,
             confirmed: None,
         };
-        let failure = match node.call(KeyValueRequest::Write { request: request() }).await {
-            Ok(KeyValueResponse::Write(Ok(_))) => return Some(Ok(())),
-            Ok(KeyValueResponse::Write(Err(failure))) => failure,
-            _ => Failure::refused(Reason::Overloaded),
-        };
-        let first = Some(Box::new(failure));
-        let retry =
-            async { drive((&request(), info.level, false), &[link], inner, budget, op.seq, first).await.result };
+        let written = inner.run_local_first(&request, &snapshot, &info, settings.via, budget).await;
         let operation = || self.target_of(key.clone()).operation(Verb::Put, Some(&info), Some(op));
-        Some(Box::pin(retry).await.map(drop).map_err(|ended| ended.into_error(operation(), budget)))
+        Some(written.map(drop).map_err(|ended| ended.into_error(operation(), budget)))
     }
 
     /// The level of a put, unless that needs a request slot, a check, or more time to begin than usual.

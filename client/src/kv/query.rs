@@ -30,7 +30,8 @@ use crate::error::{Error, Verb};
 use crate::kv::get::Read;
 use crate::net::link::Channel;
 use crate::operation::Target;
-use crate::operation::driver::{CallResult, KeyRead, Request};
+use crate::operation::driver::{CallResult, Request};
+use crate::operation::local::KeyRequest;
 use crate::session::Session;
 
 /// How often a pin is renewed for a slow reader. A node drops it after 30 seconds.
@@ -188,16 +189,17 @@ impl Target {
         let read =
             ReadRequest { bucket: info.id, key: self.key.clone(), level, seen, micros_left: 0, shows_newest: false };
         let request = QueryRequest { read, steps, paging };
-        let (result, node) = match self.inner.read_here(&request, via, &snapshot, budget).await {
-            Some(result) => (result, via),
-            None => {
+        let result = match paging {
+            // Only the driver knows what it means that a pinned version has expired.
+            Paging::Next(_) => {
                 let partition = snapshot.ring.partitions().of_key(&self.key);
                 let driven = Box::pin(self.inner.send(&request, (&snapshot, &info), partition, via, budget)).await;
-                (driven.result, driven.answered_by)
+                driven.result.map(|reply| (reply, driven.answered_by))
             }
+            _ => self.inner.run_local_first(&request, &snapshot, &info, via, budget).await,
         };
         let operation = || self.operation(Verb::Get, Some(&info), None);
-        let reply = result.map_err(|ended| ended.into_error(operation(), budget))?;
+        let (reply, node) = result.map_err(|ended| ended.into_error(operation(), budget))?;
         let QueryReply { read, answers, pin } = reply.ok_or_else(|| Error::VersionGone { operation: operation() })?;
         if let Some(guard) = guard {
             guard.remember(read.context.clone(), !read.siblings.is_empty());
@@ -282,7 +284,11 @@ impl Request for QueryRequest {
     }
 }
 
-impl KeyRead for QueryRequest {
+impl KeyRequest for QueryRequest {
+    fn key(&self) -> &[u8] {
+        &self.read.key
+    }
+
     fn message(self) -> KeyValueRequest {
         KeyValueRequest::Query { request: self }
     }

@@ -63,6 +63,12 @@ impl Budget {
         self.deadline.since(self.clock.now()).saturating_sub(self.return_micros)
     }
 
+    /// Returns [`Self::elapsed_micros`] and [`Self::micros_left`], by one reading of the clock.
+    pub(crate) fn elapsed_and_left(&self) -> (u64, u64) {
+        let now = self.clock.now();
+        (now.since(self.started), self.deadline.since(now).saturating_sub(self.return_micros))
+    }
+
     pub(crate) fn time_left(&self) -> Duration {
         Duration::from_micros(self.micros_left())
     }

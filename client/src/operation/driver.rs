@@ -46,6 +46,7 @@ use crate::client::Inner;
 use crate::error::Unreached;
 use crate::net::link::{Channel, Link, LinkError, call_context};
 use crate::operation::clock::{Budget, micros};
+use crate::operation::local::KeyRequest;
 
 /// The number of keys of a transaction for which an attempt gets one time-out.
 const KEYS_PER_TIMEOUT: usize = 128;
@@ -117,15 +118,11 @@ pub(crate) trait Request: Clone + Send + Sync {
     }
 }
 
-/// A read of one key. The node in this process takes it without the driver.
-pub(crate) trait KeyRead: Request {
-    fn message(self) -> KeyValueRequest;
+impl KeyRequest for ReadRequest {
+    fn key(&self) -> &[u8] {
+        &self.key
+    }
 
-    /// Extracts the reply from a response. Returns `None` if the response belongs to another kind of call.
-    fn answer(response: KeyValueResponse) -> Option<Result<Self::Reply, Failure>>;
-}
-
-impl KeyRead for ReadRequest {
     fn message(self) -> KeyValueRequest {
         match self.level.and_then(|level| level.scope().bound()) {
             Some(_) => KeyValueRequest::ReadBounded { request: self },
@@ -177,6 +174,20 @@ impl Request for ReadRequest {
     }
 }
 
+impl KeyRequest for WriteRequest {
+    fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    fn message(self) -> KeyValueRequest {
+        KeyValueRequest::Write { request: self }
+    }
+
+    fn answer(response: KeyValueResponse) -> Option<Result<WriteReply, Failure>> {
+        if let KeyValueResponse::Write(answer) = response { Some(answer) } else { None }
+    }
+}
+
 impl Request for WriteRequest {
     type Reply = WriteReply;
 
@@ -219,10 +230,7 @@ impl Request for WriteRequest {
 
     fn call(mut self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<WriteReply>> + Send {
         channel.adapt(&mut self.level);
-        channel.direct.send(left, KeyValueRequest::Write { request: self }).map(|answer| match answer? {
-            KeyValueResponse::Write(answer) => Ok(answer),
-            _ => Err(RpcError::Shutdown),
-        })
+        channel.direct.send(left, self.message()).map(|answer| Self::answer(answer?).ok_or(RpcError::Shutdown))
     }
 
     fn may_hedge(&self, level: Level, inner: &Inner) -> bool {

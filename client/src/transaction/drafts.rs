@@ -19,6 +19,7 @@ use crate::{Answered, Body, Bucket, Command, Error, Inapplicable, Level, NodeId,
 
 /// The reads of one try of a transaction, and the try's buffered commands on collections.
 #[derive(Debug)]
+#[cfg_attr(not(feature = "internal"), expect(unreachable_pub, reason = "only that feature exports it"))]
 pub struct Drafts {
     /// The draft of each key. `None` once the try has ended.
     keys: Mutex<Option<BTreeMap<Name, Draft>>>,
@@ -58,6 +59,7 @@ impl Draft {
     }
 }
 
+#[cfg_attr(not(feature = "internal"), expect(unreachable_pub, reason = "only that feature exports it"))]
 impl Drafts {
     /// Creates the empty drafts for a new try.
     #[must_use]
@@ -74,11 +76,13 @@ impl Drafts {
     }
 
     /// Buffers a command without a trial run.
+    #[cfg(feature = "internal")]
     pub fn push(&self, bucket: &Bucket, key: &Bytes, command: Command) {
         self.with((Arc::clone(&bucket.name), key.clone()), |draft| draft.commands.push(command));
     }
 
     /// The version of a key that was read. None if there were several.
+    #[cfg(feature = "internal")]
     pub fn token(&self, bucket: &Bucket, key: &Bytes) -> Option<Token> {
         self.with((Arc::clone(&bucket.name), key.clone()), |draft| draft.token.filter(|_| !draft.has_changed))?
     }
@@ -87,6 +91,7 @@ impl Drafts {
     ///
     /// # Errors
     /// The key could not be read, or the command does not apply to it.
+    #[cfg(feature = "internal")]
     pub async fn run(&self, bucket: &Bucket, key: &Bytes, command: Command) -> Result<Bytes, Error> {
         Ok(self.edit(&bucket.target_of(key.clone()), command).await?.0)
     }
