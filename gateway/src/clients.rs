@@ -9,18 +9,18 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_client::Client;
 use quorate_protocol::admission::users::Principal;
-use quorate_server::Running;
+use quorate_server::LocalNode;
 
 /// Most clients in the pool. A full pool is emptied, and refills on demand.
 const KEPT_MAX: usize = 1_024;
 
 pub(crate) struct Clients {
-    node: Running,
+    node: LocalNode,
     kept: Mutex<HashMap<(Principal, usize), Client>>,
 }
 
 impl Clients {
-    pub(crate) fn new(node: &Running) -> Self {
+    pub(crate) fn new(node: &LocalNode) -> Self {
         Self { node: node.clone(), kept: Mutex::default() }
     }
 

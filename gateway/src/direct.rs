@@ -9,7 +9,7 @@ use quorate_protocol::api::failure::Failure;
 use quorate_protocol::client::deadlines::DEFAULT_MICROS;
 use quorate_protocol::{BucketId, BucketName};
 use quorate_rpc::kv::{Local, ReadRequest};
-use quorate_server::{Newest, Running};
+use quorate_server::{LocalNode, Newest};
 
 /// A read of the newest value of a key.
 pub(crate) struct DirectRead<'a> {
@@ -24,7 +24,7 @@ pub(crate) struct DirectRead<'a> {
 impl DirectRead<'_> {
     /// Reads the key from the gateway's own node. Returns `None` if the read failed with time left: a client then takes
     /// over, with its retries and its errors.
-    pub(crate) async fn run(&self, node: &Running) -> Result<Option<Newest>, Error> {
+    pub(crate) async fn run(&self, node: &LocalNode) -> Result<Option<Newest>, Error> {
         let &Self { principal, bucket, key, level, outlines } = self;
         let micros_left = node.stretched(Duration::from_micros(DEFAULT_MICROS)).as_micros() as u64;
         let request = ReadRequest { bucket, key: key.clone(), level, seen: None, micros_left, shows_newest: true };
@@ -36,7 +36,7 @@ impl DirectRead<'_> {
         }
     }
 
-    fn failed(&self, node: &Running, failure: Failure) -> Error {
+    fn failed(&self, node: &LocalNode, failure: Failure) -> Error {
         let layout = node.layout();
         let rules = layout.buckets().get(&self.bucket);
         let operation = Box::new(Operation {

@@ -42,7 +42,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::routing::{get, post, put};
 use quorate_client::Client;
 use quorate_rpc::kv::Local;
-use quorate_server::{GatewayConnection, Running};
+use quorate_server::{GatewayConnection, LocalNode};
 use tokio::sync::{Mutex, Semaphore};
 use utoipa::OpenApi;
 
@@ -62,7 +62,7 @@ const WHEN_PLAIN: &str = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nt
 
 /// The state that all HTTP connections of a node share.
 struct Gateway {
-    node: Running,
+    node: LocalNode,
     /// A client with the rights of the node itself, for questions about the cluster.
     client: Client,
     clients: Arc<Clients>,
@@ -98,7 +98,7 @@ struct Gateway {
 struct Api;
 
 /// Serves in the background until the node stops.
-pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound>) {
+pub(crate) fn serve(node: &LocalNode, clients: &Arc<Clients>, listeners: Vec<Bound>) {
     let gateway = Arc::new(Gateway {
         node: node.clone(),
         client: clients.of(&node.principal()),

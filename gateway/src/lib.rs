@@ -10,7 +10,7 @@
 //! ```
 //!
 //! A request runs at its own level, else at its connection's, else at its listener's, else at its bucket's. A gateway's
-//! connections share the connection and memory limits of the node's other clients ([`Running::accept`]). They are
+//! connections share the connection and memory limits of the node's other clients ([`quorate_server::LocalNode::accept`]). They are
 //! encrypted if the other clients' connections are, and the same users log in.
 
 pub mod activity;
@@ -99,6 +99,7 @@ impl Listeners {
         if self.redis.is_empty() && self.http.is_empty() {
             return;
         }
+        let node = &node.local_node();
         let clients = Arc::new(clients::Clients::new(node));
         for (door, all) in [("redis", &self.redis), ("http", &self.http)] {
             for Bound { address, level, .. } in all {

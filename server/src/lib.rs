@@ -12,6 +12,7 @@
 mod admission;
 mod clock;
 mod env;
+mod local_node;
 pub mod log;
 mod membership;
 mod metrics;
@@ -32,11 +33,12 @@ mod write_back;
 
 pub use admission::connections::{ConnectionSlot, Unread};
 pub use admission::login::open_tls;
+pub use local_node::{Auditor, GatewayConnection, LocalNode};
 pub use membership::join::{JoinError, joining};
 pub use metrics::redis::RedisMetrics;
 pub use net::http::{METRICS_MEDIA_TYPE, spawn_http};
 pub use quorate_node::admission::memory::Reservation;
 pub use quorate_node::message::GatewayInbox;
 pub use quorate_node::service::{Draft, Newest};
-pub use running::{Auditor, GatewayConnection, Running};
+pub use running::Running;
 pub use server::{ServeError, ServeOptions, Surroundings, start};

@@ -29,7 +29,7 @@ use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_protocol::{BucketId, BucketName, ProtocolVersion};
 use quorate_ring::Partitions;
 use quorate_rpc::kv::{Local, ScopedDoors};
-use quorate_server::{Reservation, Running};
+use quorate_server::{LocalNode, Reservation};
 use tokio::time::Instant;
 
 use self::cache::Cache;
@@ -63,7 +63,7 @@ const AHEAD_MICROS_MAX: u64 = 1_000_000;
 
 /// The state that all Redis connections of a node share.
 pub(crate) struct Gateway {
-    pub(crate) node: Running,
+    pub(crate) node: LocalNode,
     harness: Harness,
     /// A client with the rights of the node itself, for questions about the cluster and never about keys.
     pub(crate) client: Client,
@@ -98,7 +98,7 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    pub(crate) fn new(node: &Running, clients_with_hidden: &Arc<Clients>, harness: Harness) -> Self {
+    pub(crate) fn new(node: &LocalNode, clients_with_hidden: &Arc<Clients>, harness: Harness) -> Self {
         let clients = Arc::new(Clients::new(&node.showing_newest()));
         Self {
             node: node.clone(),
@@ -136,7 +136,7 @@ impl Gateway {
     }
 
     /// Tells `quorate top` how many commands on a key have shared one request. The node has counted only one of them.
-    fn count_shared(&self, db: usize, key: &[u8], commands: usize) {
+    pub(crate) fn count_shared(&self, db: usize, key: &[u8], commands: usize) {
         if commands > 1 && key.len() <= KEY_BYTES_MAX {
             self.node.count_shared(self.bucket_ids[db], key, commands - 1);
         }

@@ -6,7 +6,7 @@ pub(crate) mod fuzz;
 
 use std::sync::Arc;
 
-use quorate_server::{GatewayConnection, Running};
+use quorate_server::{GatewayConnection, LocalNode};
 
 use self::blocking::Waiters;
 use super::commands::session::Session;
@@ -18,7 +18,7 @@ const WHEN_FULL: &str = "-ERR max number of clients reached\r\n";
 const WHEN_PLAIN: &str = "-ERR this node speaks TLS only\r\n";
 
 /// Serves in the background until the node stops.
-pub(crate) fn serve(node: &Running, clients_with_hidden: &Arc<Clients>, listeners: Vec<Bound>, harness: Harness) {
+pub(crate) fn serve(node: &LocalNode, clients_with_hidden: &Arc<Clients>, listeners: Vec<Bound>, harness: Harness) {
     let gateway = Arc::new(Gateway::new(node, clients_with_hidden, harness));
     let waiters = Arc::new(Waiters::new(Arc::clone(&gateway)));
     node.set_inbox(Arc::<Gateway>::downgrade(&gateway));

@@ -4,4 +4,5 @@ pub(crate) mod across;
 mod eventual;
 pub(crate) mod many_keys;
 pub(crate) mod one_key;
+pub(crate) mod pipeline;
 mod rights;

@@ -5,11 +5,12 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{Body, Bucket, Cas, Change, Context, Expect, Fate, ScopedLevel, Write};
+use quorate_client::{Body, Bucket, Cas, Change, Context, Expect, Fate, Reason, ScopedLevel, Write};
 
 use super::session::Session;
 use crate::failure::Kind::Conflict;
 use crate::idempotency::{IdempotencyKey, fitting, judged};
+use crate::redis::engine::Caller;
 use crate::redis::resp::{Answer, Error, OK, Reply, SYNTAX, integer, option, shown};
 use crate::session_token::SessionToken;
 
@@ -99,7 +100,15 @@ pub(crate) async fn cas(session: &mut Session, args: &[Bytes]) -> Answer {
 }
 
 pub(crate) async fn settle(session: &mut Session, args: &[Bytes]) -> Answer {
-    Ok(Reply::Status(match session.caller.bucket.outcome(&args[0], parsed(&shown(&args[1]))?).settle().await? {
+    let (Caller { gateway, bucket, .. }, op) = (&*session.caller, parsed(&shown(&args[1]))?);
+    let settle = || async {
+        match bucket.outcome(&args[0], op).settle().await {
+            // The operation is the commit of a pipeline, whose vote has just arrived. The next try awaits its outcome.
+            Err(error) if error.reason() == Some(&Reason::OtherKeys) => bucket.outcome(&args[0], op).settle().await,
+            fate => fate,
+        }
+    };
+    Ok(Reply::Status(match gateway.after_holders(settle).await? {
         Fate::Applied { .. } => "applied",
         Fate::NotApplied { .. } => "not_applied",
         Fate::Unknown { .. } => "unknown",

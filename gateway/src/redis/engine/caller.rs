@@ -8,7 +8,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_client::{Bucket, Client, Level, Reason, ScopedLevel};
 use quorate_protocol::admission::users::{Principal, Right};
-use quorate_server::{Auditor, ConnectionSlot, Running};
+use quorate_server::{Auditor, ConnectionSlot, LocalNode};
 
 use super::Gateway;
 use crate::direct::DirectRead;
@@ -65,12 +65,18 @@ impl Caller {
     }
 
     /// The node, whose logs name this caller.
-    pub(crate) fn node(&self) -> Running {
+    pub(crate) fn node(&self) -> LocalNode {
         self.gateway.node.on_behalf_of(self.principal.clone(), self.slot.caller())
     }
 
     pub(crate) fn base_level(&self) -> Option<Level> {
         self.level.map(ScopedLevel::base).or_else(|| self.gateway.property(self.bucket.name(), |it| it.level))
+    }
+
+    /// The level in force, with its scope.
+    pub(crate) fn scoped_level(&self) -> Option<ScopedLevel> {
+        let Gateway { node, .. } = &*self.gateway;
+        self.level.or_else(|| self.gateway.property(self.bucket.name(), |rules| node.layout().regions().level(rules)))
     }
 
     pub(crate) fn is_linearizable(&self) -> bool {
@@ -100,7 +106,7 @@ impl Caller {
     pub(crate) fn bucket_for(&self, key: Option<&[u8]>) -> Cow<'_, Bucket> {
         let is_raised = self.level.is_none_or(|level| level == Level::Quorum)
             && self.gateway.recent.has(key)
-            && !self.gateway.node.layout().version().marks_undecided()
+            && !self.gateway.version().marks_undecided()
             && self.base_level() == Some(Level::Quorum);
         if is_raised { Cow::Owned(self.bucket.clone().level(Level::Linearizable)) } else { Cow::Borrowed(&self.bucket) }
     }

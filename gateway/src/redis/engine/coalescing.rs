@@ -107,7 +107,7 @@ impl Caller {
         }
     }
 
-    pub(super) fn has_quota(&self) -> bool {
+    pub(crate) fn has_quota(&self) -> bool {
         let layout = self.gateway.node.layout();
         let user = self.principal.user_name().and_then(|name| layout.access().users.get(name));
         user.is_some_and(|user| user.quota != Quota::default())

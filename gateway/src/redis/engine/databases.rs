@@ -7,7 +7,7 @@ use quorate_protocol::BucketName;
 use quorate_protocol::admission::users::Right;
 use quorate_protocol::membership::layout::{BucketSpec, Layout, LayoutChange};
 use quorate_rpc::kv::NotChanged;
-use quorate_server::Running;
+use quorate_server::LocalNode;
 use tokio::time::{Instant, sleep};
 
 use super::Gateway;
@@ -55,7 +55,7 @@ impl Gateway {
     /// Creates a bucket unless it exists. `settings` derives the bucket's settings from those of database 0.
     pub(crate) async fn create_bucket(
         &self,
-        node: &Running,
+        node: &LocalNode,
         name: &BucketName,
         settings: impl Fn(BucketSpec) -> BucketSpec,
     ) -> Result<(), Error> {
@@ -76,7 +76,7 @@ impl Gateway {
     /// Makes a change as long as one is `wanted`. The audit log names whom `node` serves.
     pub(crate) async fn change_layout(
         &self,
-        node: &Running,
+        node: &LocalNode,
         wanted: impl Fn(&Layout) -> Option<LayoutChange>,
     ) -> Result<(), NotChanged> {
         let (begun, wanted) = (Instant::now(), || wanted(&self.node.layout()));

@@ -50,6 +50,9 @@ const GATHER_MAX: Duration = Duration::from_millis(10);
 /// A group is given up only after this number of conflicts, however long they take.
 pub(crate) const CONFLICTS_MIN: usize = 8;
 
+/// More conflicts than this come from writers that use no gateway, and so take no lock.
+const LOCKED_CONFLICTS_MAX: usize = 2;
+
 /// The threads for groups without scripts, and for those with any.
 const THREADS: [usize; 2] = [32, 16];
 
@@ -64,6 +67,15 @@ pub(crate) enum JobKind {
     },
     Commands,
     Script,
+    /// The job has commands of a pipeline, which can also run one by one. So the job ends after a few conflicts.
+    Pipeline,
+}
+
+impl JobKind {
+    /// Whether a job ends once its group has had this many conflicts.
+    fn gives_up_after(self, conflicts: usize) -> bool {
+        self == Self::Update { has_fallback: true } || (self == Self::Pipeline && conflicts > LOCKED_CONFLICTS_MAX)
+    }
 }
 
 /// A transaction, as a function. It may be called several times.
@@ -191,10 +203,9 @@ async fn work(caller: Arc<Caller>, id: u64, mut new: UnboundedReceiver<Queued>, 
             }
             Err(Error::Contended) if attempts.may_retry(caller.bucket.stretched(RETRY_TIMEOUT)) => {
                 retry("conflict");
-                let others = waiting.extract_if(.., |it| it.job.kind == JobKind::Update { has_fallback: true });
+                let others = waiting.extract_if(.., |it| it.job.kind.gives_up_after(attempts.conflicts));
                 others.for_each(|it| _ = it.answer.send(Err(Error::Contended)));
-                // Writers that use no gateway take no lock.
-                if attempts.conflicts > 2 {
+                if attempts.conflicts > LOCKED_CONFLICTS_MAX {
                     size = count.div_ceil(2);
                     sleep(begun.elapsed().mul_f64(rand::random()).min(RETRY_TIMEOUT / 20)).await;
                 }

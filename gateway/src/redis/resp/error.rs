@@ -108,6 +108,14 @@ impl Error {
         matches!(cause, Some((ClientError::TimedOut { .. }, _) | (_, Some(Reason::TimedOut { .. }))))
     }
 
+    /// Makes the error of a transaction name the operation id, which `QUORATE SETTLE` takes beside a written key.
+    pub(crate) fn naming_operation(self) -> Self {
+        match self {
+            Self::Request(failed, _) => failed.error.clone().into(),
+            other => other,
+        }
+    }
+
     fn not_applied(&self) -> Option<&ClientError> {
         if let Self::Request(failed, _) = self { (!self.is_unknown()).then_some(&failed.error) } else { None }
     }

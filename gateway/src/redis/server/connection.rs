@@ -1,9 +1,9 @@
 //! Redis connection: runs pipelined commands, and replies in their order.
 //!
 //! **Rules.**
-//! - *Upon a command on one key*: begin it beside those that run, unless one of them has the same key. So a pipeline
-//!   shares syncs, and a command begins when the one before it on its key is answered. At `linearizable` it runs alone,
-//!   so that no client sees a later write before an earlier one.
+//! - *Upon a command on one key*: begin it beside those that run. So a pipeline shares syncs.
+//! - *Upon a key that a running command has, or at `linearizable`*: the command must wait for earlier ones. It begins a
+//!   [batch](crate::redis::commands::dispatch::pipeline), which the further commands on one key join.
 //! - *Upon `PUBLISH`*: wait for the commands on keys, but not for earlier messages. Those keep their order anyway.
 //! - *Upon a script or a command across keys*: likewise. Those of a pipeline share a commit.
 //! - *Upon a blocking command*: go on writing, and go on reading to see whether the client leaves.
@@ -33,6 +33,7 @@ use super::blocking::redelivery::Acknowledgement;
 use super::blocking::{self, Waiters};
 use crate::redis::commands::dispatch::across::Across;
 use crate::redis::commands::dispatch::one_key::{Done, OnKeys, Shape};
+use crate::redis::commands::dispatch::pipeline::{BATCH_MAX, Piped};
 use crate::redis::commands::session::Session;
 use crate::redis::commands::table::{self, Command, Run};
 use crate::redis::engine::peers::channels::{self, Kind};
@@ -74,6 +75,8 @@ struct Connection {
     output: Output,
     running: FuturesOrdered<BoxFuture<'static, Done>>,
     running_keys: Vec<Bytes>,
+    /// The commands on one key that follow those that run.
+    batch: Vec<Piped>,
     /// The answers that are due, all to `PUBLISH` or all to transactions. There are none while commands on keys run.
     queued: Vec<(BoxFuture<'static, Answer>, Unread)>,
     are_messages: bool,
@@ -98,6 +101,7 @@ pub(crate) async fn serve(mut stream: Stream, session: Session, waiters: Arc<Wai
         output,
         running,
         running_keys,
+        batch: Vec::new(),
         queued,
         are_messages: false,
         unacknowledged: Vec::new(),
@@ -205,7 +209,7 @@ impl Connection {
             };
             if let Err(error) = begun {
                 self.session.transaction.spoil();
-                self.finish().await;
+                self.finish(stream).await;
                 self.answer(Err(error));
             }
             consume_budget().await;
@@ -213,7 +217,7 @@ impl Connection {
         if was_anonymous && self.session.is_logged_in() {
             drop(self.session.caller.slot.asks());
         }
-        self.finish().await;
+        self.finish(stream).await;
         let due = || self.due.unwrap_or_else(|| Instant::now() + TRANSFER_MAX);
         self.due = self.parser.is_within_command().then(due);
     }
@@ -251,17 +255,17 @@ impl Connection {
         if let Run::Keys(on_keys) = command.run
             && (on_keys.shape == Shape::One || (on_keys.shape == Shape::Sum && args.len() == 1))
         {
-            self.begin_beside(on_keys, (command, begun), args, held).await;
+            self.begin_beside(stream, on_keys, (command, begun), args, held).await;
             return Ok(());
         }
         if let "publish" | "spublish" = command.name {
-            self.before_queueing(true).await;
+            self.before_queueing(stream, true).await;
             let kind = if command.name == "publish" { Kind::Channel } else { Kind::Shard };
             self.queued.push((channels::publish(&self.session.caller, kind, &args), held));
             return Ok(());
         }
         if let Run::Across(Across { timeout: None, .. }) = command.run {
-            self.before_queueing(false).await;
+            self.before_queueing(stream, false).await;
             self.queued.push((self.session.caller.run_across(command, args).boxed(), held));
             return Ok(());
         }
@@ -277,7 +281,7 @@ impl Connection {
         args: Vec<Bytes>,
         (held, bytes): (Unread, usize),
     ) {
-        self.finish().await;
+        self.finish(stream).await;
         let answer = match command.run {
             Run::Keys(on_keys) => {
                 let answer = self.session.caller.run_many(on_keys, &args).boxed().await;
@@ -333,27 +337,38 @@ impl Connection {
     }
 
     /// Waits for all commands that a further message, or transaction, could overtake.
-    async fn before_queueing(&mut self, is_message: bool) {
-        if !self.running.is_empty() || self.queued.len() == RUNNING_MAX || self.are_messages != is_message {
-            self.finish().await;
+    async fn before_queueing(&mut self, stream: &mut Stream, is_message: bool) {
+        if self.has_key_commands() || self.queued.len() == RUNNING_MAX || self.are_messages != is_message {
+            self.finish(stream).await;
         }
         self.are_messages = is_message;
     }
 
+    fn has_key_commands(&self) -> bool {
+        !self.running.is_empty() || !self.batch.is_empty()
+    }
+
     async fn begin_beside(
         &mut self,
+        stream: &mut Stream,
         command: OnKeys,
         timed: (&'static Command, Instant),
         args: Vec<Bytes>,
         held: Unread,
     ) {
-        if self.running.len() == RUNNING_MAX || self.running_keys.contains(&args[0]) || !self.queued.is_empty() {
-            self.finish().await;
+        if self.running.len() == RUNNING_MAX || self.batch.len() == BATCH_MAX || !self.queued.is_empty() {
+            self.finish(stream).await;
         }
-        if self.running.is_empty() && (self.input.is_empty() || self.session.caller.is_linearizable()) {
+        if !self.has_key_commands() && self.input.is_empty() {
             let done = self.session.caller.run_one(command, &args).await;
             self.session.caller.ended(timed, &args, &done.answer, None);
             return self.send(done.answer, done.rest);
+        }
+        if !self.batch.is_empty()
+            || self.running_keys.contains(&args[0])
+            || (self.running.is_empty() && self.session.caller.is_linearizable())
+        {
+            return self.batch.push(Piped::new(timed.0, command, args, timed.1, held));
         }
         let (caller, key) = (Arc::clone(&self.session.caller), args[0].clone());
         let mut run = Box::pin(async move {
@@ -373,7 +388,7 @@ impl Connection {
     }
 
     /// Waits for all commands that run.
-    async fn finish(&mut self) {
+    async fn finish(&mut self, stream: &mut Stream) {
         for (queued, _held) in std::mem::take(&mut self.queued) {
             self.answer(queued.await);
         }
@@ -381,6 +396,23 @@ impl Connection {
             && let Some(done) = self.running.next().await
         {
             self.send(done.answer, done.rest);
+        }
+        if !self.batch.is_empty() {
+            Box::pin(self.finish_batch(stream)).await;
+        }
+    }
+
+    /// Runs the batch, as far as the output has space for its answers at a time.
+    async fn finish_batch(&mut self, stream: &mut Stream) {
+        let mut batch = std::mem::take(&mut self.batch);
+        while !batch.is_empty() {
+            if !self.has_space() && self.transfer(stream).await.is_err() {
+                self.session.is_over = true;
+                return;
+            }
+            self.session.caller.run_batch(&mut batch).await;
+            let answered = batch.iter().take_while(|piped| piped.done.is_some()).count();
+            batch.drain(..answered).filter_map(|piped| piped.done).for_each(|done| self.send(done.answer, done.rest));
         }
     }
 

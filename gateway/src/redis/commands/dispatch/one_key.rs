@@ -119,7 +119,7 @@ pub(crate) struct Done {
 }
 
 impl Caller {
-    /// Runs a command on one key. Its answer counts as the connection's memory while it waits for earlier ones.
+    /// Runs a command on one key.
     pub(crate) async fn run_one(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Done {
         let (mut rest, mut held_since) = (None, None);
         let answer = loop {
@@ -129,6 +129,11 @@ impl Caller {
                 answer => break answer,
             }
         };
+        self.done(answer, rest)
+    }
+
+    /// Wraps an answer, which counts as the connection's memory while it waits for earlier ones.
+    pub(super) fn done(&self, answer: Answer, rest: Option<Rest>) -> Done {
         let held = self.slot.hold(answer.as_ref().map_or(0, Reply::bytes));
         Done { answer, rest, _held: held }
     }
