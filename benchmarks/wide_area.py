@@ -13,7 +13,7 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from loopback_cluster import seconds_until
+from launcher import seconds_until
 
 CLONE_NEWNET = 0x4000_0000
 CALLER = "127.0.0.2"

@@ -1,4 +1,4 @@
-#!/usr/bin/env python3
+#!/usr/bin/env -S python3 -B
 """Has a released binary write a fixture: make.py BINARY RELEASE. See README.md."""
 
 import json
@@ -7,14 +7,16 @@ import subprocess
 import sys
 import tarfile
 import tempfile
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "benchmarks"))
+from launcher import Launcher, seconds_until
+
 # Each release has a loopback network of its own, which no other test uses.
 NETWORKS = {"24db7df": "127.81.1", "81f9de0": "127.81.12", "fe43e6c": "127.81.13", "4fd0f34": "127.81.14"}
-PORT = 24600
+NODES, PORT = (1, 2, 3), 24600
 PATIENCE_SECONDS = 60
 BUCKETS = """
 [[bucket]]
@@ -30,32 +32,26 @@ name = "bulk"
 """
 
 
-def until(is_so: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not is_so():
-        if time.monotonic() > deadline:
-            sys.exit("waited in vain")
-        time.sleep(0.01)
-
-
-class Cluster:
+class Cluster(Launcher):
     """Three nodes in a directory, and what a later release must find in their data."""
 
     def __init__(self, binary: Path, network: str, home: Path) -> None:
-        self.binary, self.home = binary, home
-        self.addresses = {node: f"{network}.{node}:{PORT}" for node in (1, 2, 3)}
-        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        super().__init__(home, "fixture", f"{network}.")
+        self.binary = binary
         self.expected: list[dict[str, Any]] = []
         # Whether what is written now will be in the backup.
         self.is_backed_up = False
-        members = "".join(f'\n[[cluster.node]]\nid = "n{n}"\naddress = "{at}"\n' for n, at in self.addresses.items())
-        for node in self.addresses:
-            cluster = '[cluster]\nid = "fixture"\nsecret = "no secret: only test data"\n'
-            own = f'\n[node]\nid = "n{node}"\ndata_dir = "n{node}"\n'
-            (home / f"n{node}.toml").write_text(cluster + members + own + BUCKETS)
+        for node in NODES:
+            self.write_configuration(node, NODES, BUCKETS, of_cluster='secret = "no secret: only test data"\n')
+
+    def address(self, node: int, port: int = PORT) -> str:
+        return super().address(node, port)
+
+    def metrics_address(self, node: int) -> None:
+        """A fixture has no metrics listener."""
 
     def command(self, *arguments: str) -> list[str]:
-        seeds = ",".join(self.addresses[node] for node in self.nodes)
+        seeds = ",".join(map(self.address, self.processes))
         return [str(self.binary), *arguments, "--cluster", seeds, "--timeout", "20s"]
 
     def run(self, *arguments: str) -> str:
@@ -67,23 +63,15 @@ class Cluster:
         return fields
 
     def start(self, node: int, *arguments: str) -> None:
-        command = [str(self.binary), "server", "--config", f"n{node}.toml", *arguments]
-        self.nodes[node] = subprocess.Popen(command, cwd=self.home)
+        self.launch(node, [self.binary], arguments)
+
+    def until(self, is_so: Callable[[], bool]) -> None:
+        if seconds_until(is_so, PATIENCE_SECONDS, 0.01) is None:
+            sys.exit("waited in vain:\n" + "\n".join(self.log(node)[-2000:] for node in self.processes))
 
     def wait(self, level: str) -> None:
         look = self.command("get", "absent", "--level", level)
-        until(lambda: subprocess.run(look, capture_output=True, check=False).returncode == 3)
-
-    def stop(self, node: int) -> None:
-        process = self.nodes.pop(node)
-        process.terminate()
-        process.wait()
-
-    def kill_all(self) -> None:
-        for process in self.nodes.values():
-            process.kill()
-        while self.nodes:
-            self.nodes.popitem()[1].wait()
+        self.until(lambda: subprocess.run(look, capture_output=True, check=False).returncode == 3)
 
     def expect(self, what: str, run: list[str], **result: object) -> None:
         self.expected.append({"what": what, "run": run, **result})
@@ -258,7 +246,7 @@ def leave_undecided(cluster: Cluster) -> None:
     def has_accepted(node: int) -> bool:
         return any(value.encode() in log.read_bytes() for log in (cluster.home / f"n{node}/db").glob("*.log"))
 
-    until(lambda: has_accepted(1) and has_accepted(2))
+    cluster.until(lambda: has_accepted(1) and has_accepted(2))
     cluster.kill_all()
     client.kill()
     client.wait()
@@ -281,8 +269,8 @@ def main(binary: Path, release: str, home: Path) -> None:
     has_backups = cluster.is_backed_up = release != "24db7df"
     has_format_14 = release not in ("24db7df", "81f9de0", "fe43e6c")
     backups = [["backups"]]
-    try:
-        for node in cluster.addresses:
+    with cluster:
+        for node in NODES:
             cluster.start(node, "--init")
         cluster.wait("all")
         write_eventual(cluster)
@@ -300,12 +288,10 @@ def main(binary: Path, release: str, home: Path) -> None:
         cluster.is_backed_up = False
         write_without_n3(cluster)
         leave_undecided(cluster)
-    finally:
-        cluster.kill_all()
     fixture = Path(__file__).with_name(release)
     shutil.rmtree(fixture, ignore_errors=True)
     fixture.mkdir()
-    nodes = [f"n{node}{end}" for node in cluster.addresses for end in ("", ".toml")]
+    nodes = [f"n{node}{end}" for node in NODES for end in ("", ".toml")]
     pack(fixture / "cluster.tar.gz", home, [*nodes, "followed.cursor"] if has_format_14 else nodes)
     if has_backups:
         pack(fixture / "backup.tar.gz", home, ["backups", "encrypted", "backup.key"] if has_format_14 else ["backups"])

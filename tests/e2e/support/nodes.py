@@ -7,36 +7,27 @@ import re
 import shutil
 import ssl
 import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import requests
 
 from conftest import eventually, own_network
 from resp import PATIENCE, Connection
 
-CONFIGURATION = """
-[cluster]
-id = "{name}"
-{members}
-[node]
-id = "n{node}"
-data_dir = "n{node}"
-metrics_address = "{host}:9400"
-[redis]
-address = "{host}:6379"
-[http]
-address = "{host}:8400"
-"""
+sys.path.append(str(Path(__file__).resolve().parents[3] / "benchmarks"))
+from launcher import Launcher
 
 
-class Nodes(contextlib.AbstractContextManager):
+class Nodes(Launcher):
     """Three nodes in the directory `home`. Commands run there, as `admin` unless they name another login."""
 
     def __init__(self, home, name="shop", tls=True, binary=None, started=True):
-        self.home, self.name, self.tls, self.processes = home, name, tls, {}
-        self.network = own_network()
+        super().__init__(home, name, own_network())
+        self.tls = tls
         self.authority = str(home / "tls/authority.pem")
         try:
             if tls:
@@ -50,34 +41,19 @@ class Nodes(contextlib.AbstractContextManager):
             self.__exit__()
             raise
 
-    def __exit__(self, *_):
-        for node in list(self.processes):
-            self.kill(node)
-
-    def host(self, node=1):
-        return f"{self.network}{node}"
-
     def configure(self, node, members):
-        members = "".join(f'[[cluster.node]]\nid = "n{it}"\naddress = "{self.host(it)}:7400"\n' for it in members)
-        text = CONFIGURATION.format(name=self.name, members=members, node=node, host=self.host(node))
-        (self.home / f"n{node}.toml").write_text(text + ('[tls]\ndirectory = "tls"\n' if self.tls else ""))
+        doors = f'[redis]\naddress = "{self.host(node)}:6379"\n[http]\naddress = "{self.host(node)}:8400"\n'
+        self.write_configuration(node, members, doors + ('[tls]\ndirectory = "tls"\n' if self.tls else ""))
 
     def start(self, node, *options, binary=None):
         # The nodes share one machine. Another binary may not know the setting.
-        env = os.environ | ({} if binary else {"QUORATE__NODE__MEMORY": "1536 MiB"})
-        binary = binary or os.environ["QUORATE"]
-        command = [binary, "server", "--config", f"n{node}.toml", "--exit-with-stdin", *options]
-        with open(self.home / f"n{node}.log", "a") as log:
-            self.processes[node] = subprocess.Popen(command, cwd=self.home, env=env, stdin=subprocess.PIPE, stderr=log)
+        variables = {} if binary else {"QUORATE__NODE__MEMORY": "1536 MiB"}
+        self.launch(node, [binary or os.environ["QUORATE"]], options, variables)
 
     def stop(self, node):
         process = self.processes.pop(node)
         process.communicate(timeout=PATIENCE)
         assert process.returncode == 0
-
-    def kill(self, node):
-        with self.processes.pop(node) as process:
-            process.kill()
 
     def ended(self, node):
         """Waits until a node ends by itself, and returns its exit code."""
@@ -88,13 +64,6 @@ class Nodes(contextlib.AbstractContextManager):
     def lose(self, node):
         self.kill(node)
         shutil.rmtree(self.home / f"n{node}")
-
-    def log(self, node=1):
-        return (self.home / f"n{node}.log").read_text()
-
-    def is_ready(self, node):
-        with contextlib.suppress(requests.ConnectionError):
-            return requests.get(f"http://{self.host(node)}:9400/readyz").ok
 
     def until_ready(self):
         """Waits until every node that runs serves, and reaches the others."""
