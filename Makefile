@@ -12,7 +12,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := build
 .PHONY: build install deb planted report caught demo quick test test-rust test-e2e test-long upgrade model check fix
 .PHONY: bench doc book help binary wheel npm clients build-tests previous prepare prepare-lints test-all test-doors
-.PHONY: test-slow test-binary
+.PHONY: test-slow test-binary test-benchmarks
 
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
 export PATH := $(PATH):$(HOME)/.cargo/bin
@@ -90,6 +90,10 @@ test-e2e: binary clients ## test with browsers, other languages, Redis libraries
 	@scripts/prepare --scripts </dev/null
 	$(PYTEST) tests/e2e --ignore tests/e2e/operations/test_upgrade.py --numprocesses $(WORKERS) $(ARGS) </dev/null
 
+test-benchmarks: binary clients ## run each script in benchmarks/ once, with tiny sizes; ARGS go to pytest
+	@scripts/prepare --e2e </dev/null
+	$(PYTEST) --config-file tests/e2e/pytest.ini tests/benchmarks $(ARGS) </dev/null
+
 # Released names.
 test-rust: test test-slow
 test-doors: test-e2e
@@ -102,6 +106,7 @@ test-long: binary model ## run what takes hours: all models, SEEDS of each workl
 	"$(OPTIMISED)" sim --catalogue "$(CARGO_TARGET_DIR)/bug-catalogue.md" --trials 2 --seeds 2000 </dev/null
 	KILLS=200 POWER_FAILURES=20 $(MAKE) --no-print-directory test-e2e ARGS='-k test_crashes'
 	OPERATIONS=100000 $(MAKE) --no-print-directory test-e2e ARGS='-k test_dictionary'
+	$(MAKE) --no-print-directory test-benchmarks
 	scripts/check-api </dev/null
 	scripts/check-install </dev/null
 
