@@ -10,8 +10,9 @@
 //! ```
 //!
 //! A request runs at its own level, else at its connection's, else at its listener's, else at its bucket's. A gateway's
-//! connections share the connection and memory limits of the node's other clients ([`quorate_server::LocalNode::accept`]). They are
-//! encrypted if the other clients' connections are, and the same users log in.
+//! connections share the connection and memory limits of the node's other clients
+//! ([`quorate_server::LocalNode::accept`]). They are encrypted if the other clients' connections are, and the same
+//! users log in.
 
 pub mod activity;
 mod cached;

@@ -49,6 +49,8 @@ const OF_TASKS: &[(&[&str], &str)] = &[
     // So are the clients of a change feed and of an epilogue. They run on the executor of a simulated node.
     (&["async", "await"], "sim/src/world/feed"),
     (&["async", "await"], "sim/src/world/epilogue.rs"),
+    // A field that remembers a pure function of its own value is no global.
+    (&["OnceLock"], "protocol/src/version/siblings/summary.rs"),
 ];
 
 /// What nobody leaves behind in code.

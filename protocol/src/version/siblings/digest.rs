@@ -21,7 +21,7 @@ impl Siblings {
             return Some(versions);
         }
         let places = &self.0.places;
-        let mut digest = add_words(versions, [*places.0.summary().digest.get_or_init(|| of_places(places))]);
+        let mut digest = add_words(versions, [places.0.digest(|| of_places(places))]);
         for (place, ahead) in &self.known().ahead {
             digest = add_context(add_place(digest, place), ahead);
         }

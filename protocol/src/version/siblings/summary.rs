@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use serde::{Serialize, Serializer};
@@ -23,7 +23,13 @@ type Map = BTreeMap<Place, Items>;
 #[derive(Clone, Default)]
 pub(super) struct Summarised {
     map: Map,
-    summary: OnceLock<Arc<Summary>>,
+    summary: OnceLock<Arc<Remembered>>,
+}
+
+struct Remembered {
+    summary: Summary,
+    /// The digest of the fields, once a read has needed it.
+    digest: OnceLock<u64>,
 }
 
 /// What one pass through the fields finds.
@@ -39,8 +45,6 @@ pub(super) struct Summary {
     pub(super) size_of_notes: usize,
     /// The part of `size` that belongs to the plain value, and not to an entry.
     pub(super) size_of_counter: usize,
-    /// The digest of the fields, once a read has needed it.
-    pub(super) digest: OnceLock<u64>,
 }
 
 /// The counter, or the entries of one kind of collection.
@@ -54,6 +58,9 @@ pub(super) struct Shown {
 }
 
 impl Summary {
+    const EMPTY: &Self =
+        &Self { shown: SmallVec::new_const(), encoded_bytes: 0, size: 0, size_of_notes: 0, size_of_counter: 0 };
+
     fn of(map: &Map) -> Self {
         let mut summary = Self::default();
         for (place, items) in map {
@@ -90,8 +97,16 @@ impl Summary {
 impl Summarised {
     #[inline]
     pub(super) fn summary(&self) -> &Summary {
-        static EMPTY: LazyLock<Summary> = LazyLock::new(Summary::default);
-        if self.map.is_empty() { &EMPTY } else { self.summary.get_or_init(|| Arc::new(Summary::of(&self.map))) }
+        if self.map.is_empty() { Summary::EMPTY } else { &self.remembered().summary }
+    }
+
+    /// Returns the digest of the fields. `compute` runs at most once between two changes.
+    pub(super) fn digest(&self, compute: impl FnOnce() -> u64) -> u64 {
+        *self.remembered().digest.get_or_init(compute)
+    }
+
+    fn remembered(&self) -> &Remembered {
+        self.summary.get_or_init(|| Arc::new(Remembered { summary: Summary::of(&self.map), digest: OnceLock::new() }))
     }
 }
 

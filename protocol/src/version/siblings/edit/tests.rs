@@ -302,7 +302,8 @@ proptest! {
             }
             let (held, mut expired) = (&cluster.held[node], cluster.held[node].clone());
             expired.expire(u64::MAX);
-            let decoded: Siblings = postcard::from_bytes(&postcard::to_stdvec(held).expect("encodes")).expect("decodes");
+            let encoded = postcard::to_stdvec(held).expect("encodes");
+            let decoded: Siblings = postcard::from_bytes(&encoded).expect("decodes");
             for other in sets.iter().chain([&decoded, &expired]) {
                 prop_assert_eq!(other.digest() == held.digest(), other == held);
             }
