@@ -255,6 +255,11 @@ impl LocalNode {
         Box::pin(Draft::last_chosen(&server.node, bucket, key))
     }
 
+    /// See [`Draft::has_eventual_value`].
+    pub fn has_eventual_value(&self, bucket: BucketId, key: &Bytes) -> bool {
+        Draft::has_eventual_value(&self.0.server.node, bucket, key)
+    }
+
     /// See [`Draft::take`].
     pub fn take_step<'a>(
         &'a self,

@@ -24,6 +24,7 @@ use super::read::{find, shown};
 use super::{locate, peer};
 use crate::admission::in_flight::admit;
 use crate::message::ReplicaCall;
+use crate::replica::loading::is_in_memory;
 use crate::replica::pages::fetch::{Fetcher, settled};
 use crate::{Env, Node};
 
@@ -75,6 +76,19 @@ impl Draft {
             let values = shown(node, Level::Linearizable.into(), &copy);
             (Self { token, key, version: copy.clone(), copy, fetcher: Fetcher::unlimited(node) }, values)
         })
+    }
+
+    /// Whether this node's replica holds one plain value for a key, which an eventual write has put there. A
+    /// linearizable read of such a key usually needs a round, to take the value in.
+    pub fn has_eventual_value(node: &Node<impl Env>, bucket: BucketId, name: &Bytes) -> bool {
+        let Ok(key) = locate(node, bucket, name) else { return false };
+        let is_eventual_value = |view: &Siblings| {
+            view.is_plain() && view.live_count() == 1 && !view.is_written_by_paxos() && view.has_value()
+        };
+        is_in_memory(node, key.stored())
+            && node
+                .with_record(key.stored(), |records, store| records.latest(store, key.stored()))
+                .is_ok_and(|record| is_eventual_value(&record.eventual))
     }
 
     /// Applies one step to the draft, and returns the step's answer.

@@ -96,6 +96,11 @@ impl Caller {
         }
     }
 
+    /// Whether the local replica holds the key's value from an eventual write.
+    pub(crate) fn has_eventual_value(&self, key: &Bytes) -> bool {
+        self.gateway.node.has_eventual_value(self.gateway.bucket_ids[self.db], key)
+    }
+
     /// A read of a key at the connection's level.
     pub(crate) fn direct_read<'a>(&'a self, db: usize, key: &'a Bytes) -> DirectRead<'a> {
         let bucket = self.gateway.bucket_ids[db];

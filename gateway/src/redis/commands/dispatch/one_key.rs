@@ -190,12 +190,18 @@ impl Caller {
         Box::pin(self.update(step, key, args)).await
     }
 
-    /// Reads and writes a key, as a transaction. A node's own operation takes over where that cannot succeed.
+    /// Reads and writes a key, as a transaction. A node's own operation takes over where that cannot succeed, and where
+    /// the transaction's read would need a round of its own.
     async fn update(self: &Arc<Self>, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
         let native = {
             // The cell may become large, so drop it before the command waits.
             let mut trial = Cell::new(Body::Tombstone, self.gateway.node.now_ms());
             step(&mut trial, args).ok().and(trial.native)
+        };
+        let run_natively = async |edit| self.send(&self.bucket.clone().level(Level::Linearizable), key, edit).await;
+        let native = match native {
+            Some(edit) if self.has_eventual_value(key) => return Box::pin(run_natively(edit)).await,
+            native => native,
         };
         let (has_fallback, name, args) = (native.is_some(), (self.db, key.clone()), args.to_vec());
         let answer = self.transact(JobKind::Update { has_fallback }, vec![(name.clone(), true)], move |space| {
@@ -205,7 +211,7 @@ impl Caller {
         });
         match (answer.await, native) {
             (Err(error), Some(edit)) if error == Error::Contended || error.is_disk_full() => {
-                self.send(&self.bucket.clone().level(Level::Linearizable), key, edit).await
+                Box::pin(run_natively(edit)).await
             }
             (answer, _) => answer,
         }
