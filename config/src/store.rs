@@ -8,8 +8,8 @@ use crate::reader::{Decoder, Subtable};
 /// The storage engine. Section `[store]`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Store {
-    /// `store.block_cache`: memory for blocks read from disk. Raise it towards the size of the data that is read often,
-    /// as far as memory allows.
+    /// `store.block_cache`: memory for blocks and records read from disk. Raise it towards the size of the data that is
+    /// read often, as far as memory allows.
     pub block_cache: Option<ByteSize>,
     /// `store.write_buffer`: memory that collects writes before they become a file on disk. A larger one writes fewer,
     /// larger files and makes a restart after a crash replay more.
