@@ -124,6 +124,10 @@ marks! {
     RoundSkippedAccept,
     /// A write took one round trip.
     StickyRound,
+    /// A proposer offered a state, without a first phase at its peers.
+    Offered,
+    /// A replica refused an offer, because it knew more than the proposer.
+    OfferRefused,
     /// A retried linearizable operation was found in the chain.
     OnceFound,
     /// A linearizable operation arrived after a later operation of its request slot.

@@ -113,7 +113,7 @@ impl ReplicaRequest {
         match self {
             Self::Read { .. } | Self::QuorumRead { .. } | Self::SessionRead { .. } | Self::Announce { .. } => false,
             Self::Replicate { .. } => true,
-            Self::Paxos { request, .. } => matches!(request, PaxosRequest::Accept { .. }),
+            Self::Paxos { request, .. } => request.proposal().is_some(),
         }
     }
 
@@ -133,7 +133,7 @@ impl ReplicaRequest {
     fn reads_state(&self) -> bool {
         match self {
             Self::Read { .. } | Self::QuorumRead { .. } | Self::SessionRead { .. } | Self::Announce { .. } => true,
-            Self::Paxos { request, .. } => matches!(request, PaxosRequest::Read { .. } | PaxosRequest::Prepare { .. }),
+            Self::Paxos { request, .. } => !matches!(request, PaxosRequest::Accept { .. } | PaxosRequest::Learn { .. }),
             Self::Replicate { .. } => false,
         }
     }

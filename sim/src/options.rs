@@ -388,6 +388,7 @@ fn awkward(seed: u64, traffic: Traffic, random: &mut Random) -> Awkward {
         repair_all_first,
         remember_little: Random::of(seed, "memory of keys").chance(250),
         tiny_pages: traffic.has_long_collections(seed) && Random::of(seed, "tiny pages").chance(900),
+        never_offers: Random::of(seed, "offers").chance(300),
         short_chunks: traffic == Traffic::Log,
         long_transactions: traffic == Traffic::Transactions && Random::of(seed, "long transactions").chance(250),
     }

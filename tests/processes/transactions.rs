@@ -95,7 +95,7 @@ async fn a_transaction_of_unknown_outcome_is_finished_by_itself_and_applied_once
     let kv = cluster.client().await;
     let transfer = || kv.default_bucket().via(N1).commit().incr("a", -1).incr("b", 1);
     for node in [N2, N3] {
-        cluster.slow(node, Duration::from_millis(400)).await.expect("faults are enabled");
+        cluster.slow(node, Duration::from_millis(900)).await.expect("faults are enabled");
     }
     let error = transfer().deadline(Duration::from_millis(700)).await.expect_err("the votes take longer");
     cluster.heal().await.expect("all nodes are up");

@@ -2,8 +2,8 @@
 //!
 //! **Model.** A message takes half the round trip between its two regions, and no time within one. Nodes and disks take
 //! no time. An operation is coordinated in its client's region, and waits for the nearest replicas that meet its level:
-//! once, or twice for a linearizable write. A blind write at a strict level reads first. A write goes to all regions at
-//! once; across a cut, when that has ended.
+//! once. A linearizable write waits twice, unless its region has one of at most three copies. A blind write at a strict
+//! level reads first. A write goes to all regions at once; across a cut, when that has ended.
 //!
 //! **Not modelled.** Other faults, the time to notice a cut or its end, read repair, and proposers that compete.
 
@@ -59,7 +59,8 @@ impl Model<'_> {
     /// How long an operation takes while nothing is cut, without the read before a blind write.
     pub(crate) fn latency(&self, level: &str, access: Access, from: usize) -> Option<Nanos> {
         let farthest = self.asked(level, access, from, None)?.pop()?;
-        let rounds = if level == "linearizable" && access == Access::Write { 2 } else { 1 };
+        let may_offer = self.sites[from].copies > 0 && self.sites.iter().map(|site| site.copies).sum::<u8>() <= 3;
+        let rounds = if level == "linearizable" && access == Access::Write && !may_offer { 2 } else { 1 };
         Some(rounds * self.sites[from].round_trips[farthest])
     }
 
@@ -79,5 +80,24 @@ impl Model<'_> {
     fn open_from(&self, a: usize, b: usize, at: Nanos) -> Nanos {
         let cut = self.cuts.iter().find(|(region, time)| (*region == a) != (*region == b) && time.contains(&at));
         cut.map_or(at, |(_, time)| time.end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_linearizable_write_beside_one_of_three_copies_takes_one_round_trip() {
+        let write_from_first = |copies: [u8; 2]| {
+            let site = |at: usize| Site {
+                name: String::new(),
+                copies: copies[at],
+                clients: BTreeSet::new(),
+                round_trips: vec![40 * at as Nanos, 40 - 40 * at as Nanos],
+            };
+            Model { sites: &[site(0), site(1)], cuts: Vec::new() }.latency("linearizable", Access::Write, 0)
+        };
+        assert_eq!([[1, 2], [0, 3], [2, 3]].map(write_from_first), [Some(40), Some(80), Some(80)]);
     }
 }

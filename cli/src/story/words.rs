@@ -72,8 +72,9 @@ const DISTANCE: Words = Words {
     moral: "local_quorum waits only for its own region, so distance costs it nothing; the other regions get the \
         write half a round trip later, and are stale until then. quorum needs a second region: one round trip for a \
         read, and two for a blind write, which reads first (a write with a context takes one). A linearizable write \
-        takes two as well, one for each phase of Paxos. This price is paid on every operation, also when nothing is \
-        broken. To avoid it, keep a majority of the copies in the region of the clients.",
+        takes one with three copies, and two with more copies or beside other writers. This price is paid on every \
+        operation, also when nothing is broken. To avoid it, keep a majority of the copies in the region of the \
+        clients.",
     read_on: "DDIA chapter 9, \"linearizability and network delays\"; docs/manual/regions.md",
 };
 

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use quorate_client::{Scope, ScopedLevel};
+use quorate_client::{Level, Scope, ScopedLevel};
 
 use super::StoryError;
 use super::record::{Claim, Run};
@@ -27,6 +27,8 @@ pub(super) async fn play(stage: &mut Stage, level: ScopedLevel) -> Result<Run, S
     stage.watch(&key);
     a.write(level.base(), "0").await;
     stage.until_all_hold("0").await?;
+    // Replies that are still under way at the former distance would hold up the first write.
+    tokio::time::sleep(3 * BETWEEN).await;
     let begin = stage.curtain().await;
 
     let mut claims = vec![Claim::Stale(false)];
@@ -36,8 +38,9 @@ pub(super) async fn play(stage: &mut Stage, level: ScopedLevel) -> Result<Run, S
         stage.until_all_hold(value).await?;
         let read = a.read(level.base()).await;
         tokio::time::sleep(BETWEEN).await;
-        // A blind write reads and then writes; Paxos has two phases.
-        claims.extend([(write.at, round_trip * 2), (read.at, round_trip)].map(|(at, least)| {
+        // A blind write reads and then writes. With three replicas, Paxos needs one round trip.
+        let write_trips = if level.base() == Level::Linearizable { 1 } else { 2 };
+        claims.extend([(write.at, round_trip * write_trips), (read.at, round_trip)].map(|(at, least)| {
             if level.scope() == Scope::Local { Claim::Local { at } } else { Claim::Waits { at, least } }
         }));
     }

@@ -8,7 +8,7 @@
 //! D  2PC                             [read both .................. blocked
 //! ```
 //!
-//! The first homes of both keys are not n1, and what they say is late. So both vote, and n1 never hears of it.
+//! n2 and n3 accept the votes of both keys, but what they say is late. So n1 never hears of it.
 //!
 //! The classical protocol runs in this process: two participants that lock their value when they vote yes, and a
 //! coordinator that alone may tell them the outcome. It is stopped when n1 is killed.
@@ -24,10 +24,10 @@ use super::StoryError;
 use super::record::{Answer, Claim, Ending, Run};
 use super::stage::{N1, N2, N3, Stage};
 
-/// How late what n2 and n3 say is. Their votes take three times as long to reach n1.
-const LATE: Duration = Duration::from_millis(300);
+/// How late what n2 and n3 say is.
+const LATE: Duration = Duration::from_millis(600);
 /// From the call to the coordinator's end.
-const KILLED: Duration = Duration::from_millis(500);
+const KILLED: Duration = Duration::from_millis(300);
 /// How long A waits for n1, and D for the locks.
 const A_WAITS: Duration = Duration::from_millis(700);
 const D_WAITS: Duration = Duration::from_millis(3_000);
@@ -48,7 +48,7 @@ impl Participant {
 
     async fn prepare(&self, by: i64) {
         *self.prepared.lock().await = Some((Arc::clone(&self.balance).lock_owned().await, by));
-        sleep(3 * LATE).await;
+        sleep(LATE).await;
     }
 
     async fn commit(&self) {
@@ -73,7 +73,7 @@ pub(super) async fn play(stage: &mut Stage, level: Level) -> Result<Run, StoryEr
     let begin = stage.curtain().await;
     stage.slow(N2, LATE).await?;
     stage.slow(N3, LATE).await?;
-    let transfer = stage.bucket().via(N1).commit().incr(&from, -AMOUNT).incr(&to, AMOUNT).deadline(A_WAITS + 3 * LATE);
+    let transfer = stage.bucket().via(N1).commit().incr(&from, -AMOUNT).incr(&to, AMOUNT).deadline(A_WAITS + LATE);
     let ours = a.other("transfer 10", async {
         let ending = |outcome| if outcome == Outcome::Unknown { Ending::Unknown } else { Ending::NotApplied };
         let told = timeout(A_WAITS, transfer).await;

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! What n2 and n3 say is late. So there is a time in which both have accepted the new state, which is thereby decided,
-//! and n1 has not heard of it: a round trip after n1 asked for promises, and before the next one is over.
+//! and n1 has not heard of it: after n1 has offered the state, and before that round trip is over.
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ use super::record::{Claim, Ending, Run};
 use super::stage::{N1, N2, N3, Stage};
 
 /// How late what n2 and n3 say is.
-const LATE: Duration = Duration::from_millis(400);
-/// From the call to n1's end: after the first round trip, before the second is over.
-const KILLED: Duration = Duration::from_millis(620);
+const LATE: Duration = Duration::from_millis(600);
+/// From the call to n1's end: half of the round trip.
+const KILLED: Duration = Duration::from_millis(300);
 
 /// How long A waits for n1.
-const WAITS: Duration = Duration::from_millis(1_200);
+const WAITS: Duration = Duration::from_millis(1_000);
 
 pub(super) async fn play(stage: &mut Stage, level: Level) -> Result<Run, StoryError> {
     let key = stage.set("visits").await?;
@@ -43,7 +43,8 @@ pub(super) async fn play(stage: &mut Stage, level: Level) -> Result<Run, StoryEr
     stage.heal().await?;
     let a = a.via(N2);
     let mut claims = vec![Claim::Ends { at: lost.at, ending: Ending::Unknown }, Claim::Linearizable(true)];
-    if let Some(op) = lost.answer.op {
+    // The repeat of an answered increment would look like a second increment in the history.
+    if let (Ending::Unknown, Some(op)) = (lost.answer.ending, lost.answer.op) {
         let told = a.ask(op).await;
         let again = a.increment(1, Some(op)).await;
         let count = b.read(level).await;

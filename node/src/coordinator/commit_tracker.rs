@@ -51,7 +51,7 @@ impl CommitTracker {
     pub(crate) fn on_request(&mut self, to: NodeId, request: &ReplicaRequest) {
         let ReplicaRequest::Paxos { request, .. } = request else { return };
         match request {
-            PaxosRequest::Accept { proposal, .. } => {
+            PaxosRequest::Accept { proposal, .. } | PaxosRequest::Offer { proposal, .. } => {
                 if proposal.ballot != self.latest {
                     (self.latest, self.is_chosen) = (proposal.ballot, false);
                     self.versions = Some(proposal.state.siblings.clone());

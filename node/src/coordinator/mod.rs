@@ -731,6 +731,7 @@ fn submit<E: Env>(
     let (node, now) = (effects.node, effects.now);
     let patience = |micros| if has_late_replica(node, task, now) { micros / 8 } else { 2 * micros };
     proposer.set_patience(node.settings.timing.stall_after.map(patience));
+    proposer.allow_offers(plan::gains_from_offer(node, &task.key, &task.location, now));
     proposer.submit(now, ticket, proposal, node.down(&task.location.homes), out);
 }
 

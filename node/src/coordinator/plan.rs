@@ -24,6 +24,7 @@ use crate::coordinator::request::{Operation, Request};
 use crate::membership::failure_detector::{may_lack_writes, round_trip};
 use crate::membership::placement::Location;
 use crate::membership::{impairment, stalls};
+use crate::replica::loading::is_in_memory;
 use crate::replica::{disk_latency, dots};
 use crate::{Env, Node};
 
@@ -186,6 +187,19 @@ fn level_of(node: &Node<impl Env>, request: &Request<Key>) -> ScopedLevel {
 /// Estimates the length of a Paxos round with these replicas.
 pub(super) fn round_micros(node: &Node<impl Env>, homes: &PreferenceList) -> u64 {
     round_trip(node.env.rtt_micros(homes)).max(2 * node.nearest_quorum(homes, Needed::majority(homes)))
+}
+
+/// Whether a proposer should offer its states. With one peer, the peer's sync and the own one follow each other. That
+/// is slower than a first phase, unless the peer is far.
+pub(super) fn gains_from_offer(node: &Node<impl Env>, key: &Key, location: &Location, now: Tick) -> bool {
+    let Location { homes, partition, .. } = location;
+    let is_prompt = |peer: &NodeId| *peer != node.me() && node.is_up(*peer) && !stalls::is_late(node, *peer, now);
+    let peers_min = if node.nearest_quorum(homes, Needed::majority(homes)) > 0 { 1 } else { 2 };
+    partition.version.has_offers()
+        && partition.role == Role::Home
+        && !node.options().awkward.never_offers
+        && homes.iter().filter(is_prompt).count() >= peers_min
+        && is_in_memory(node, key.stored())
 }
 
 /// The acceptors of a key: all its replicas, in whichever region the proposer is.

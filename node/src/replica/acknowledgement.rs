@@ -8,6 +8,7 @@
 //! | the same to any other eventual read | nothing: it is durable. If more was learnt since, the write of that |
 //! | *stored* | the write, unless the bucket gave that up for its weak levels; a hint waits in any bucket |
 //! | *promised*, *accepted* | the key's last write: the answer shows it |
+//! | the own promise before an offer | nothing while the ballot is below the ceiling; the state may still be lost |
 //! | a view, a rejection, *learned*, the reply to an announcement | nothing: safety does not depend on them |
 //!
 //! [`waits`] decides, and [`Served::after`](super::Served::after) then names the write. Replies to a peer wait in
@@ -31,7 +32,7 @@ pub(super) fn waits(reply: &ReplicaReply, request: &ReplicaRequest, terms: &Term
             return stored_waits(is_strict || terms.is_hint, terms.syncs_weak, terms.options);
         }
         ReplicaReply::Paxos(reply) => match **reply {
-            PaxosReply::Accepted { .. } | PaxosReply::Promised { .. } => true,
+            PaxosReply::Accepted { .. } | PaxosReply::Promised { .. } | PaxosReply::PromisedOwn { .. } => true,
             PaxosReply::View(_) | PaxosReply::Rejected(_) | PaxosReply::Dirty { .. } | PaxosReply::Learned => false,
         },
         ReplicaReply::Recalled { .. }

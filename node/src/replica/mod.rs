@@ -27,6 +27,7 @@ use quorate_protocol::api::validate::check_key;
 use quorate_protocol::membership::register;
 use quorate_protocol::notes::Notes;
 use quorate_protocol::pages::{Fault, Shape, WorkingSet};
+use quorate_protocol::paxos::volatile::Volatile;
 use quorate_protocol::paxos::{Ballot, Past, PaxosReply, PaxosRequest, PaxosState};
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::PartitionRecord;
@@ -268,9 +269,10 @@ impl Records {
                 Ok(Served::now(ReplicaReply::Paxos(Box::new(PaxosReply::Learned))))
             }
             // The proposer does not know that the key was purged. If it still runs, it starts over.
-            ReplicaRequest::Paxos { request: PaxosRequest::Accept { proposal, .. }, .. }
-                if checks_purged && store.purged().has_state(&proposal.state) =>
-            {
+            ReplicaRequest::Paxos {
+                request: PaxosRequest::Accept { proposal, .. } | PaxosRequest::Offer { proposal, .. },
+                ..
+            } if checks_purged && store.purged().has_state(&proposal.state) => {
                 Ok(Served::now(ReplicaReply::Paxos(Box::new(PaxosReply::Dirty { ballot: proposal.ballot }))))
             }
             ReplicaRequest::Paxos { request: paxos, .. } => {
@@ -308,6 +310,25 @@ impl Records {
         if must_be_durable { self.durable(store, key) } else { self.latest(store, key) }
     }
 
+    /// Adds to a durable record the state that the replica knows to be chosen, for a read of a majority. That state may
+    /// still be on its way to this disk, as it is after most offers. Other replicas have it on theirs.
+    fn add_chosen<S: RecordStore>(
+        &mut self,
+        store: &mut S,
+        key: &StorageKey,
+        held: Volatile,
+        durable: &mut KeyRecord,
+    ) -> Result<(), S::Error> {
+        if held.decided > durable.paxos.accepted_at()
+            && let Some(chosen) = self.accepted(store, key)?.filter(|last| last.ballot == held.decided)
+            && durable.eventual.merges_at_once(&chosen.state.siblings)
+        {
+            durable.paxos.accepted = Some(chosen);
+        }
+        held.apply(durable);
+        Ok(())
+    }
+
     fn serve_read<S: RecordStore>(
         &mut self,
         store: &mut S,
@@ -318,8 +339,8 @@ impl Records {
     ) -> Result<Served, S::Error> {
         let mut durable = self.readable(store, key, terms)?;
         let held = self.held(key);
-        if held.shows_more_than(&durable) && matches!(request, ReplicaRequest::QuorumRead { resolves: true, .. }) {
-            held.apply(&mut durable);
+        if matches!(request, ReplicaRequest::QuorumRead { resolves: true, .. }) {
+            self.add_chosen(store, key, held, &mut durable)?;
         } else if held.shows_more_than(&durable) {
             // The read returns a chosen Paxos state, so that state must survive a crash from now on. If the write
             // fails, the read returns the durable record.
@@ -344,10 +365,19 @@ impl Records {
         match paxos {
             PaxosRequest::Read { .. } => {
                 let mut record = self.readable(store, key, terms)?;
-                self.held(key).apply(&mut record);
+                self.add_chosen(store, key, self.held(key), &mut record)?;
                 Ok(Served::now(apply(&mut record, &terms.partition, request, terms.options, notes)))
             }
-            PaxosRequest::Prepare { .. } | PaxosRequest::Accept { .. } | PaxosRequest::Learn { .. } => {
+            PaxosRequest::PrepareOwn { ballot, .. } => {
+                let served = self.apply_request(store, key, request, terms, Keeping::InMemoryIfSafe, notes)?;
+                // After a crash the floor keeps the promise. Waiting would cost a busy key a second sync in each round.
+                let after = served.after.filter(|_| *ballot > store.promise_ceiling(*ballot));
+                Ok(Served { after, left: served.left.filter(|_| is_replica), ..served })
+            }
+            PaxosRequest::Prepare { .. }
+            | PaxosRequest::Accept { .. }
+            | PaxosRequest::Offer { .. }
+            | PaxosRequest::Learn { .. } => {
                 if let (PaxosRequest::Learn { ballot, state: None }, true) = (paxos, is_replica)
                     && let Some(has_open_votes) = self.learn(store, key, *ballot)?
                 {
@@ -384,22 +414,21 @@ impl Records {
 pub(crate) fn brought(request: &ReplicaRequest) -> Option<&Siblings> {
     match request {
         ReplicaRequest::Replicate { delta, .. } => Some(delta),
-        ReplicaRequest::Paxos { request: PaxosRequest::Accept { proposal, .. }, .. } => Some(&proposal.state.siblings),
         ReplicaRequest::Paxos { request: PaxosRequest::Learn { state, .. }, .. } => {
             state.as_ref().map(|state| &state.siblings)
         }
+        ReplicaRequest::Paxos { request, .. } => request.proposal().map(|proposal| &proposal.state.siblings),
         ReplicaRequest::Read { .. }
         | ReplicaRequest::QuorumRead { .. }
         | ReplicaRequest::SessionRead { .. }
-        | ReplicaRequest::Announce { .. }
-        | ReplicaRequest::Paxos { .. } => None,
+        | ReplicaRequest::Announce { .. } => None,
     }
 }
 
 /// Returns all versions that a request carries, including the version that a proposal stages.
 fn all_brought(request: &ReplicaRequest) -> impl Iterator<Item = &Siblings> {
     brought(request).into_iter().chain(match request {
-        ReplicaRequest::Paxos { request: PaxosRequest::Accept { proposal, .. }, .. } => proposal.state.votes.staged(),
+        ReplicaRequest::Paxos { request, .. } => request.proposal().and_then(|it| it.state.votes.staged()),
         _ => None,
     })
 }

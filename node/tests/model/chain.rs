@@ -106,6 +106,12 @@ impl Chain {
         if let Cue::Done(at) = cue {
             let (client, _) = self.scenario.operations().nth(at).expect("an operation of the scenario");
             let (begun, node) = (self.after(world, Cue::Begin(at)), self.scenario.node_of(client));
+            if self.scenario.offers {
+                let peers = self.scenario.homes.iter().filter(|to| **to != node).map(|to| Cue::Offer(node, *to));
+                let learns = self.scenario.homes.iter().map(|to| Cue::Learn(node, *to));
+                let cues = [Cue::Prepare(node, node)].into_iter().chain(peers).chain([Cue::Accept(node, node)]);
+                return cues.chain(learns).fold(begun, |world, cue| self.after(&world, cue));
+            }
             let phases = [Cue::Prepare as fn(usize, usize) -> Cue, Cue::Accept, Cue::Learn];
             let cues = phases.into_iter().flat_map(|phase| self.scenario.homes.iter().map(move |to| phase(node, *to)));
             return cues.fold(begun, |world, cue| self.after(&world, cue));
@@ -120,6 +126,7 @@ impl Chain {
             Cue::SendAgain(at) => return Step::SendAgain(at),
             Cue::Prepare(at, to) => (Origin::Proposer(at), to, "Prepare"),
             Cue::Accept(at, to) => (Origin::Proposer(at), to, "Accept"),
+            Cue::Offer(at, to) => (Origin::Proposer(at), to, "Offer"),
             Cue::Learn(at, to) => (Origin::Proposer(at), to, "Learn"),
             Cue::Ask(at, to) => (Origin::Operation(at), to, ""),
             Cue::GiveUp(at) => return Step::Deadline(at),

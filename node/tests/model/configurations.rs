@@ -164,13 +164,13 @@ const AFTER_A_MISSED_PUT: &[Cue] = &[
 /// Visits every state; `marks` are branches that must have been taken on the way. Every operation is answered in some
 /// run.
 #[track_caller]
-fn holds(scenario: &Scenario, states: usize, marks: &[Mark]) {
+pub(crate) fn holds(scenario: &Scenario, states: usize, marks: &[Mark]) {
     holds_without(scenario, None, states, marks);
 }
 
 /// Likewise, but for one operation that never can be answered.
 #[track_caller]
-fn holds_without(scenario: &Scenario, beaten: Option<usize>, states: usize, marks: &[Mark]) {
+pub(crate) fn holds_without(scenario: &Scenario, beaten: Option<usize>, states: usize, marks: &[Mark]) {
     let explored = explore(scenario);
     if let Some((rule, steps)) = explored.broken {
         let steps: Vec<String> = steps.iter().map(|step| format!("  {step:?}")).collect();

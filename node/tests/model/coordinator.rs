@@ -201,7 +201,9 @@ impl Move<'_> {
             resend_micros: 20_000,
             options: self.scenario.options(),
         };
-        Proposer::new(plan, Tick(0))
+        let mut proposer = Proposer::new(plan, Tick(0));
+        proposer.allow_offers(self.scenario.offers);
+        proposer
     }
 
     fn arrive(&mut self, message: &Envelope, answered: bool) -> bool {
@@ -312,12 +314,15 @@ impl Move<'_> {
     fn send(&mut self, from: Origin, to: quorate_ring::NodeId, request: quorate_protocol::replica::ReplicaRequest) {
         if let quorate_protocol::replica::ReplicaRequest::Paxos { request, .. } = &request {
             match request {
-                PaxosRequest::Accept { proposal, .. } => {
+                PaxosRequest::Accept { proposal, .. } | PaxosRequest::Offer { proposal, .. } => {
                     let verdict = self.world.ledger.proposed(proposal.ballot, &proposal.state);
                     self.world.judge(self.scenario, verdict);
                 }
                 PaxosRequest::Learn { .. } if !self.scenario.learns => return,
-                PaxosRequest::Learn { .. } | PaxosRequest::Read { .. } | PaxosRequest::Prepare { .. } => {}
+                PaxosRequest::Learn { .. }
+                | PaxosRequest::Read { .. }
+                | PaxosRequest::Prepare { .. }
+                | PaxosRequest::PrepareOwn { .. } => {}
             }
         }
         self.world.send(from, to, request);

@@ -15,7 +15,7 @@ use crate::scenario::{Crash, Cue, Scenario};
 /// Searches for the nearest run that breaks this rule, whatever other rules it breaks on the way, and finds it so many
 /// steps away.
 #[track_caller]
-fn breaks(rule: Rule, steps: usize, scenario: &Scenario) {
+pub(crate) fn breaks(rule: Rule, steps: usize, scenario: &Scenario) {
     let explored = shortest(&Scenario { rule: Some(rule), ..scenario.clone() });
     let found = explored.broken.map(|(rule, steps)| (rule, steps.len()));
     assert_eq!(found, Some((rule, steps)), "after {} states", explored.states);

@@ -1,7 +1,6 @@
 //! What is explored: who does what, and what may go wrong.
 
 use quorate_protocol::ids::{BucketId, ClientId, OpId};
-use quorate_protocol::paxos::PaxosRequest;
 use quorate_protocol::paxos::state::{Change, Expect, Function};
 use quorate_protocol::replica::ReplicaRequest;
 use quorate_protocol::replica::record::WriteMode;
@@ -59,6 +58,8 @@ pub(crate) struct Scenario {
     pub(crate) joins: bool,
     /// Replicas may remove their records of the key once it is deleted.
     pub(crate) purges: bool,
+    /// Proposers make offers where the replicas allow that.
+    pub(crate) offers: bool,
     pub(crate) crash: Option<Crash>,
     pub(crate) defect: Option<Defect>,
     /// The one rule to be judged by; all if none.
@@ -78,6 +79,8 @@ pub(crate) enum Cue {
     Prepare(usize, usize),
     /// The `Accept` of this node's proposer arrives at that node, and is answered.
     Accept(usize, usize),
+    /// The `Offer` of this node's proposer arrives at that node, and is answered.
+    Offer(usize, usize),
     /// The news that the first node's proposer has had a state chosen arrives at the second node.
     Learn(usize, usize),
     /// The operation begins. All nodes take part in its round, and learn what was chosen.
@@ -110,6 +113,7 @@ impl Scenario {
             deadlines: false,
             joins: false,
             purges: false,
+            offers: false,
             crash: None,
             defect: None,
             rule: None,
@@ -134,7 +138,7 @@ impl Scenario {
 
     /// Whether a request can only have a replica promise something, and no promise is given where nobody hears of it.
     pub(crate) fn is_mere_promise(&self, request: &ReplicaRequest) -> bool {
-        let is_prepare = matches!(request, ReplicaRequest::Paxos { request: PaxosRequest::Prepare { .. }, .. });
+        let is_prepare = matches!(request, ReplicaRequest::Paxos { request, .. } if request.prepared().is_some());
         is_prepare && !self.moves_to.is_empty()
     }
 

@@ -527,10 +527,14 @@ impl World {
             | ReplicaRequest::SessionRead { .. }
             | ReplicaRequest::Paxos { request: PaxosRequest::Read { .. }, .. } => true,
             ReplicaRequest::Replicate { delta, .. } => !record.eventual.clone().merge(delta),
-            ReplicaRequest::Paxos { request: PaxosRequest::Prepare { ballot, .. }, .. } => {
-                *ballot <= record.paxos.promised.max(floor)
-            }
-            ReplicaRequest::Paxos { request: PaxosRequest::Accept { proposal, next, .. }, .. } => {
+            ReplicaRequest::Paxos {
+                request: PaxosRequest::Prepare { ballot, .. } | PaxosRequest::PrepareOwn { ballot, .. },
+                ..
+            } => *ballot <= record.paxos.promised.max(floor),
+            ReplicaRequest::Paxos {
+                request: PaxosRequest::Accept { proposal, next, .. } | PaxosRequest::Offer { proposal, next, .. },
+                ..
+            } => {
                 let next = next.unwrap_or_default();
                 let is_rejected = proposal.ballot < record.paxos.promised || proposal.ballot <= floor;
                 (record.paxos.accepted_at() != proposal.ballot && is_rejected && next <= record.paxos.promised)
@@ -641,8 +645,7 @@ pub(crate) fn learnt(request: &ReplicaRequest) -> Option<Ballot> {
 /// The ballot that a phase of a round is about.
 pub(crate) fn ballot_of(request: &ReplicaRequest) -> Option<Ballot> {
     match request {
-        ReplicaRequest::Paxos { request: PaxosRequest::Prepare { ballot, .. }, .. } => Some(*ballot),
-        ReplicaRequest::Paxos { request: PaxosRequest::Accept { proposal, .. }, .. } => Some(proposal.ballot),
+        ReplicaRequest::Paxos { request, .. } => request.prepared().or(request.proposal().map(|it| it.ballot)),
         _ => None,
     }
 }

@@ -30,8 +30,8 @@
 //!
 //! **One round trip.** In buckets of linearizable writes only, a second phase also asks for the promise of the
 //! proposer's next ballot; the next operation then needs no first phase. Its replicas check that no eventual version
-//! came in between. Buckets with eventual writes always run the first phase. Otherwise an acknowledged write could
-//! survive a later delete. Only the outcome of a transaction needs none: it reads no value.
+//! came in between. In buckets with eventual writes, an acknowledged write could then survive a later delete.
+//! There only the outcome of a transaction does so: it reads no value. Any bucket can use an [`offer`] instead.
 //!
 //! **Transactions.** An operation that must [wait for one](crate::transaction::votes) stays in the queue.
 //!
@@ -40,6 +40,7 @@
 //!
 //! Sources: *CASPaxos* §2.2 and §3.1 (one-round-trip optimization); DDIA chapter 9; Jepsen's Aerospike 3.99 analysis.
 
+mod offer;
 mod pages;
 mod promises;
 mod queue;
@@ -49,13 +50,14 @@ use std::sync::Arc;
 
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 
+use self::offer::Offers;
 use self::queue::Holders;
 pub use self::queue::RecoveryJob;
 use super::acceptor::{Accepted, Rejected};
 use super::backoff::{LEAD, backoff_micros, resend_micros, skips_wait};
 use super::ballot::Ballot;
 use super::confirmed::Confirmed;
-use super::message::{PaxosReply, PaxosRequest, Promise};
+use super::message::{OfferBasis, PaxosReply, PaxosRequest, Promise};
 use super::operation::{Answer, Decision, Done, Operation, Step, Ticket};
 use super::state::{Authorship, PaxosState};
 use super::timers::Timers;
@@ -127,8 +129,8 @@ enum Phase {
     Idle,
     /// The proposer waits for a fresh ballot.
     Drawing,
-    /// The first phase: the proposer waits for promises.
-    Preparing { drawn: Drawn, promises: Promises, tally: Tally },
+    /// The first phase: the proposer waits for promises. For an offer it has asked only its own acceptor.
+    Preparing { drawn: Drawn, promises: Promises, tally: Tally, is_for_offer: bool },
     /// A state is to be accepted.
     Accepting(Box<Accepting>),
     /// Rejected; waits for the next try.
@@ -145,6 +147,8 @@ struct Accepting {
     next: Option<Ballot>,
     /// Whether this is a one-round-trip write, for which nothing was prepared.
     sticky: bool,
+    /// The basis of an offer that no peer has accepted yet.
+    offer: Option<Arc<OfferBasis>>,
     tally: Tally,
     rejected: BTreeSet<NodeId>,
     steps: Vec<(Ticket, Step)>,
@@ -177,6 +181,7 @@ pub struct Proposer {
     /// Large rounds in a row during which many more operations arrived.
     crowded: u8,
     patience_micros: Option<u64>,
+    offers: Offers,
 }
 
 type Out = Outbox<Answer>;
@@ -208,6 +213,7 @@ impl Proposer {
             holders: Holders::default(),
             crowded: 0,
             patience_micros: None,
+            offers: Offers::default(),
             plan,
         }
     }
@@ -293,6 +299,9 @@ impl Proposer {
             Input::Reply { from, reply: ReplicaReply::Paxos(reply) } => match *reply {
                 PaxosReply::Promised { ballot, promise } => {
                     self.promised(now, (from, ballot, promise), confirmed, out, pager)
+                }
+                PaxosReply::PromisedOwn { ballot, promise } => {
+                    self.promised_own(now, ballot, promise, confirmed, out, pager)
                 }
                 reply => self.replied(now, from, reply, out),
             },
@@ -390,13 +399,19 @@ impl Proposer {
                 out.sometimes(Mark::StickyRound);
                 let next = self.prepares_next(&state).then_some(drawn.ballot);
                 let proposal = Arc::new(Accepted { ballot, state });
-                let accepting = Accepting { proposal, next, sticky: true, tally, rejected: BTreeSet::new(), steps };
+                let rejected = BTreeSet::new();
+                let accepting = Accepting { proposal, next, sticky: true, offer: None, tally, rejected, steps };
                 return self.accept(now, accepting, out);
             }
         }
-        self.phase = Phase::Preparing { drawn, promises: Promises::new(), tally };
-        let request = self.prepare(drawn.ballot);
-        self.send_to_all(&request, out);
+        let is_for_offer = self.may_offer();
+        self.phase = Phase::Preparing { drawn, promises: Promises::new(), tally, is_for_offer };
+        if is_for_offer {
+            self.reports.asked(self.plan.me);
+            self.send(self.plan.me, PaxosRequest::PrepareOwn { ballot: drawn.ballot, known: self.known_ballot() }, out);
+        } else {
+            self.prepare_all(out);
+        }
     }
 
     fn is_lin_only(&self) -> bool {
@@ -409,12 +424,29 @@ impl Proposer {
     }
 
     fn prepare(&self, ballot: Ballot) -> PaxosRequest {
-        PaxosRequest::Prepare { ballot, known: self.known.as_ref().map_or(Ballot::ZERO, |known| known.ballot) }
+        PaxosRequest::Prepare { ballot, known: self.known_ballot() }
+    }
+
+    fn known_ballot(&self) -> Ballot {
+        self.known.as_ref().map_or(Ballot::ZERO, |known| known.ballot)
+    }
+
+    fn reachable(&self) -> Nodes {
+        self.plan.homes.iter().filter(|node| !self.down.contains(node)).collect()
+    }
+
+    /// Sends the request of the second phase to these replicas.
+    fn ask_to_accept(&self, replicas: impl IntoIterator<Item = NodeId>, out: &mut Out) {
+        let Phase::Accepting(accepting) = &self.phase else { return };
+        for node in replicas {
+            if let Some(request) = self.second_phase_request(accepting, node) {
+                self.send(node, request, out);
+            }
+        }
     }
 
     fn send_to_all(&mut self, request: &PaxosRequest, out: &mut Out) {
-        let homes: Nodes = self.plan.homes.iter().filter(|node| !self.down.contains(node)).collect();
-        for node in homes {
+        for node in self.reachable() {
             self.reports.asked(node);
             self.send(node, request.clone(), out);
         }
@@ -446,7 +478,10 @@ impl Proposer {
                     self.send_chosen(from, ballot, out);
                 }
             }
-            PaxosReply::Promised { .. } | PaxosReply::View(_) | PaxosReply::Learned => {}
+            PaxosReply::Promised { .. }
+            | PaxosReply::PromisedOwn { .. }
+            | PaxosReply::View(_)
+            | PaxosReply::Learned => {}
         }
     }
 
@@ -487,10 +522,11 @@ impl Proposer {
             let waiting = queue.find(|waiting| waiting.ticket == *ticket).expect("it has just been evaluated");
             waiting.sent |= step.decision.is_contained();
         }
-        let request = accepting.request();
         self.phase = Phase::Accepting(Box::new(accepting));
         self.arm_resend(now, out);
-        self.send_to_all(&request, out);
+        let replicas = self.reachable();
+        replicas.iter().for_each(|node| self.reports.asked(*node));
+        self.ask_to_accept(replicas, out);
     }
 
     /// The new state would not fit into a reply. The round's operations fail, and the other queued ones begin again.
@@ -519,7 +555,11 @@ impl Proposer {
         self.reports.accepted(from, now);
         accepting.tally.yes(from);
         let is_early = self.plan.options.has(Defect::VoteToldEarly) && accepting.proposal.state.votes.is_held();
-        if accepting.tally.progress() != Progress::Met && !is_early {
+        let is_chosen = accepting.tally.progress() == Progress::Met || is_early;
+        if from != self.plan.me {
+            self.release_offer(out);
+        }
+        if !is_chosen {
             return;
         }
         let Phase::Accepting(accepting) = std::mem::replace(&mut self.phase, Phase::Idle) else { return };
@@ -554,6 +594,7 @@ impl Proposer {
     /// Answers the operations of a round that is over, and goes on with those that came meanwhile.
     fn conclude(&mut self, now: Tick, steps: Vec<(Ticket, Step)>, out: &mut Out) {
         self.defeats = 0;
+        self.offers.note_success();
         let answered = steps.len();
         self.request_log_compaction(&steps);
         for (ticket, step) in steps {
@@ -588,6 +629,9 @@ impl Proposer {
 
     /// A replica will not take part in the present phase.
     fn no(&mut self, now: Tick, node: NodeId, out: &mut Out) {
+        if self.prepares_offer() && node == self.plan.me {
+            return self.prepare_all(out);
+        }
         let tally = match &mut self.phase {
             Phase::Preparing { tally, .. } => tally,
             Phase::Accepting(accepting) => &mut accepting.tally,
@@ -611,6 +655,7 @@ impl Proposer {
     fn back_off(&mut self, now: Tick, out: &mut Out) {
         out.sometimes(Mark::RoundContended);
         self.defeats += 1;
+        self.offers.note_defeat();
         if matches!(self.phase, Phase::Preparing { .. }) && skips_wait(self.defeats) {
             self.seen.counter = self.seen.counter.saturating_add(LEAD);
             return self.begin(now, out);
@@ -627,9 +672,9 @@ impl Proposer {
         if !self.timers.resend_fired(now, out) {
             return;
         }
-        let (request, open): (_, Vec<NodeId>) = match &self.phase {
-            Phase::Preparing { drawn, tally, .. } => (self.prepare(drawn.ballot), tally.open().collect()),
-            Phase::Accepting(accepting) => (accepting.request(), accepting.tally.open().collect()),
+        let open: Vec<NodeId> = match &self.phase {
+            Phase::Preparing { tally, .. } => tally.open().collect(),
+            Phase::Accepting(accepting) => accepting.tally.open().collect(),
             Phase::Idle | Phase::Drawing | Phase::BackingOff | Phase::Blocked | Phase::Gathering(_) => return,
         };
         // The silent replica may be up with a stalled disk, while the one that has rejected would take a higher ballot.
@@ -639,7 +684,11 @@ impl Proposer {
         if !open.is_empty() {
             out.sometimes(Mark::RoundResent);
         }
-        open.into_iter().for_each(|node| self.send(node, request.clone(), out));
+        match self.preparing() {
+            Some(_) if self.prepares_offer() => self.prepare_all(out),
+            Some(ballot) => open.into_iter().for_each(|node| self.send(node, self.prepare(ballot), out)),
+            None => self.ask_to_accept(open, out),
+        }
         self.resends += 1;
         self.arm_resend(now, out);
     }
@@ -698,12 +747,6 @@ impl Proposer {
         }
         let failure = Failure { reason: reason.clone(), outcome, replicas: reports.list() };
         out.push(Effect::Finish((waiting.ticket, Err(failure))));
-    }
-}
-
-impl Accepting {
-    fn request(&self) -> PaxosRequest {
-        PaxosRequest::Accept { proposal: self.proposal.clone(), next: self.next, clean: self.sticky }
     }
 }
 

@@ -148,7 +148,7 @@ impl LinearizableRead {
             PaxosReply::Accepted { ballot } => self.accepted(now, from, ballot, out),
             PaxosReply::Rejected(rejected) => self.rejected(now, from, rejected.ballot, out),
             PaxosReply::Dirty { ballot } => self.rejected(now, from, ballot, out),
-            PaxosReply::Promised { .. } | PaxosReply::Learned => {}
+            PaxosReply::Promised { .. } | PaxosReply::PromisedOwn { .. } | PaxosReply::Learned => {}
         }
     }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::acceptor::{Accepted, BallotUsedTwice, Past};
 use super::ballot::Ballot;
-use super::message::{PaxosReply, PaxosRequest, Promise, View};
+use super::message::{OfferBasis, PaxosReply, PaxosRequest, Promise, View};
 use super::state::PaxosState;
 use crate::defect::Defect;
 use crate::notes::{Mark, Notes};
@@ -43,7 +43,36 @@ pub fn apply(
             accept(record, past.promised, proposal, (*next, *clean), options, notes)
         }
         PaxosRequest::Learn { ballot, state } => learn(record, *ballot, state.as_deref(), options),
+        PaxosRequest::PrepareOwn { ballot, known } => {
+            let (mut acceptor, keeps_promise) = (record.paxos.clone(), !options.has(Defect::OfferWithoutPromise));
+            let promised =
+                if keeps_promise { &mut record.paxos } else { &mut acceptor }.prepare(*ballot, past.promised);
+            Ok(promised.map_or_else(PaxosReply::Rejected, |()| PaxosReply::PromisedOwn {
+                ballot: *ballot,
+                promise: promise(record, *known, past),
+            }))
+        }
+        PaxosRequest::Offer { proposal, next, basis } => {
+            // `accept` rejects an offer that comes too late, and acknowledges one that it has accepted before.
+            if is_acceptable(record, past.promised, proposal.ballot) && knows_more(record, past, basis, options) {
+                notes.sometimes(Mark::OfferRefused);
+                return Ok(PaxosReply::Dirty { ballot: proposal.ballot });
+            }
+            accept(record, past.promised, proposal, (*next, false), options, notes)
+        }
     }
+}
+
+/// Whether this replica's promise would have told the proposer of an offer something new.
+fn knows_more(record: &KeyRecord, past: Past, basis: &OfferBasis, options: Options) -> bool {
+    (record.paxos.accepted_at() > basis.accepted && !options.has(Defect::OfferIgnoresAccepted))
+        || (!basis.known.includes(record.eventual.known()) && !options.has(Defect::OfferIgnoresEventual))
+        || past.forgotten_ms > basis.horizon_ms
+}
+
+/// Whether the acceptor has not accepted at this ballot yet, and no promise forbids that.
+fn is_acceptable(record: &KeyRecord, floor: Ballot, ballot: Ballot) -> bool {
+    record.paxos.accepted_at() != ballot && ballot >= record.paxos.promised && ballot > floor
 }
 
 fn accept(
@@ -54,8 +83,7 @@ fn accept(
     options: Options,
     notes: &mut Notes,
 ) -> Result<PaxosReply, BallotUsedTwice> {
-    let is_new = record.paxos.accepted_at() != proposal.ballot;
-    let is_in_time = is_new && proposal.ballot >= record.paxos.promised && proposal.ballot > floor;
+    let is_in_time = is_acceptable(record, floor, proposal.ballot);
     let is_over = || proposal.state.is_over(&record.eventual);
     if is_in_time && (is_over() || (clean && proposal.state.lacks(&record.eventual))) {
         notes.sometimes(Mark::AcceptDirty);

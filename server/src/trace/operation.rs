@@ -119,10 +119,11 @@ impl Spans {
 fn name(request: &ReplicaRequest) -> Option<(&'static str, Option<Ballot>)> {
     Some(match request {
         ReplicaRequest::Paxos { request: PaxosRequest::Learn { .. }, .. } => return None,
-        ReplicaRequest::Paxos { request: PaxosRequest::Prepare { ballot, .. }, .. } => ("prepare", Some(*ballot)),
-        ReplicaRequest::Paxos { request: PaxosRequest::Accept { proposal, .. }, .. } => {
-            ("accept", Some(proposal.ballot))
-        }
+        ReplicaRequest::Paxos { request, .. } => match (request.prepared(), request.proposal()) {
+            (Some(ballot), _) => ("prepare", Some(ballot)),
+            (_, Some(proposal)) => ("accept", Some(proposal.ballot)),
+            _ => ("read", None),
+        },
         ReplicaRequest::Replicate { .. } => ("replicate", None),
         ReplicaRequest::Announce { .. } => ("announce", None),
         _ => ("read", None),

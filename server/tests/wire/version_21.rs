@@ -1,4 +1,4 @@
-//! What version 21 adds: fences in transactions, functions with an expiry, witnesses of the feed, and traces.
+//! What version 21 adds: fences in transactions, functions with an expiry, witnesses of the feed, traces, offers.
 
 use quorate_node::message::{RangeRequest, TaskRequest, TaskResponse};
 use quorate_node::service::bounded::BoundedRead;
@@ -10,15 +10,16 @@ use quorate_protocol::client::watch;
 use quorate_protocol::client::watch::polls::{Replicas, Since};
 use quorate_protocol::membership::incarnation::{IncarnationId, Position, Sighting};
 use quorate_protocol::membership::layout::{Contact, DiskState, Group, LayoutChange, View};
-use quorate_protocol::paxos::{Change, Function};
+use quorate_protocol::paxos::message::{OfferBasis, Promise};
+use quorate_protocol::paxos::{Ballot, Change, Function, PaxosReply, PaxosRequest};
 use quorate_protocol::quorum::announce::Recalled;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::transaction::votes::{Stage, Update};
-use quorate_protocol::{Body, BucketId, ProtocolVersion, ScopedLevel, Siblings};
+use quorate_protocol::{Body, BucketId, Context, ProtocolVersion, ScopedLevel, Siblings};
 use quorate_ring::{NodeId, PartitionId, RingEpoch};
 use quorate_rpc::kv::{Diagnostics, FollowRequest, KeyValueResponse, LinkReport};
 
-use super::{KeyValueRequest, compare, key, layout, line, token};
+use super::{KeyValueRequest, ballot, compare, dot, key, layout, line, proposal, token};
 
 #[test]
 fn the_bytes_of_version_21_are_frozen() {
@@ -42,6 +43,7 @@ fn the_bytes_of_version_21_are_frozen() {
         assert_eq!(quorate_rpc::codec::decode::<Stage>(&bytes).expect("it decodes"), stage);
     }
     messages(lines);
+    offers(lines);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-21.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");
@@ -79,8 +81,16 @@ fn messages(lines: &mut String) {
     let diagnostics = Diagnostics { settings: "a".into(), reloaded: Some("b".into()), log: vec!["c".into()] };
     line(lines, "diagnostics", &KeyValueResponse::Diagnostics(Ok(diagnostics)));
     line(lines, "token that expires", &quorate_protocol::admission::users::token::stored("t", Some(300)));
-    line(lines, "read of a session", &ReplicaRequest::SessionRead { seen: [super::dot()].into_iter().collect() });
+    line(lines, "read of a session", &ReplicaRequest::SessionRead { seen: [dot()].into_iter().collect() });
     large_clusters(lines);
+}
+
+fn offers(lines: &mut String) {
+    line(lines, "prepare own", &PaxosRequest::PrepareOwn { ballot: ballot(), known: Ballot::ZERO });
+    let promise = Promise { accepted: ballot(), decided: ballot(), state: None, eventual: None, forgotten_ms: 7 };
+    line(lines, "promised own", &PaxosReply::PromisedOwn { ballot: ballot(), promise });
+    let basis = OfferBasis { accepted: ballot(), known: Context::empty().with(dot()).into(), horizon_ms: 7 }.into();
+    line(lines, "offer", &PaxosRequest::Offer { proposal: proposal().into(), next: Some(ballot()), basis });
 }
 
 fn large_clusters(lines: &mut String) {

@@ -48,6 +48,9 @@ pub(crate) struct Basis {
     /// The ballot that the proposer extends without promises, as long as it has proposed nothing: the prepared ballot
     /// of the previous proposer.
     chosen: Ballot,
+    /// The ballot of the own promise before an offer, and the accepted ballot that the promise has reported. A round
+    /// that asks all replicas after all does not count that promise.
+    own: Option<(Ballot, Ballot)>,
     /// The operations that arrived while the proposer waited for the promises of the current round.
     joined: BTreeSet<Ticket>,
     /// The ballot of the current round.
@@ -77,6 +80,11 @@ impl Basis {
         let joined = std::mem::take(&mut self.joined);
         self.had_joined = if proposer.preparing() == Some(self.round) { joined } else { BTreeSet::new() };
         let Input::Reply { from, reply: ReplicaReply::Paxos(reply) } = input else { return };
+        if let PaxosReply::PromisedOwn { ballot, promise } = &**reply
+            && self.own.is_none_or(|(latest, _)| latest < *ballot)
+        {
+            self.own = Some((*ballot, promise.accepted));
+        }
         let PaxosReply::Promised { ballot, promise } = &**reply else { return };
         if *ballot > self.ballot {
             (self.ballot, self.accepted) = (*ballot, BTreeMap::new());
@@ -100,7 +108,7 @@ impl Basis {
     /// Notes that a proposed state leaves the node. The state's own proposer knows what was added to it; a node that
     /// only passes the state on to further replicas does not.
     pub(super) fn proposed(&mut self, proposer: Option<&Proposer>, request: &PaxosRequest) -> Option<Sight> {
-        let PaxosRequest::Accept { proposal, .. } = request else { return None };
+        let proposal = request.proposal()?;
         let Some(proposer) = proposer else { return Some(Sight::Proposed(Accepted::clone(proposal), None)) };
         if self.last.as_ref() == Some(proposal) {
             return None;
@@ -121,6 +129,7 @@ impl Basis {
     fn under(&self, ballot: Ballot) -> Ballot {
         let promised = || self.accepted.values().max().copied().unwrap_or_default();
         let last = || self.last.as_ref().map_or(self.chosen, |last| last.ballot);
-        if self.ballot == ballot { promised() } else { last() }
+        let offered = || self.own.filter(|(own, _)| *own == ballot).map(|(_, accepted)| accepted);
+        if self.ballot == ballot { promised() } else { offered().unwrap_or_else(last) }
     }
 }

@@ -178,7 +178,7 @@ pub(super) fn say(env: &mut Env<'_>, key: Key, reply: &ReplicaReply) {
     let ReplicaReply::Paxos(reply) = reply else { return };
     let sight = match &**reply {
         PaxosReply::Accepted { ballot } => Sight::Voted(*ballot),
-        PaxosReply::Promised { ballot, .. } => Sight::Promised(*ballot),
+        PaxosReply::Promised { ballot, .. } | PaxosReply::PromisedOwn { ballot, .. } => Sight::Promised(*ballot),
         PaxosReply::View(_) | PaxosReply::Rejected(_) | PaxosReply::Dirty { .. } | PaxosReply::Learned => return,
     };
     env.actions.push(Action::Chain(key, sight));

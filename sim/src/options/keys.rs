@@ -181,7 +181,7 @@ impl Traffic {
         if bug == Defect::ImpairedNotAvoided {
             return Some(Self::Availability);
         }
-        if bug == Defect::WriteMissesChosen {
+        if matches!(bug, Defect::WriteMissesChosen | Defect::OfferIgnoresEventual) {
             return Some(Self::Mixed);
         }
         if bug == Defect::UnknownNotSettled {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_protocol::Level;
 use quorate_protocol::limits::STATE_BYTES_MAX;
-use quorate_protocol::options::Options as CoreOptions;
+use quorate_protocol::options::{Awkward, Options as CoreOptions};
 
 use super::command::Cast;
 use super::{CLIENTS, KEY};
@@ -18,6 +18,8 @@ pub(super) fn options(cast: &Cast) -> Options {
     let workload = if cast.bucket.is_some() { Workload::Mixed } else { Workload::Register };
     let state_bytes_max = cast.state_bytes.unwrap_or(STATE_BYTES_MAX);
     let key = KeyOptions { workload, levels, write_mode: cast.bucket.unwrap_or_default(), syncs_weak: true };
+    // A script steers both phases of a round.
+    let awkward = Awkward { never_offers: true, ..Awkward::default() };
     Options {
         seed: 0,
         limits: Limits { defect: cast.defect, ..Limits::default() },
@@ -80,7 +82,7 @@ pub(super) fn options(cast: &Cast) -> Options {
             settle_permille: 0,
             join_permille: 0,
         },
-        core: CoreOptions { defect: cast.defect, state_bytes_max, ..CoreOptions::default() },
+        core: CoreOptions { defect: cast.defect, state_bytes_max, awkward },
         is_scripted: true,
     }
 }

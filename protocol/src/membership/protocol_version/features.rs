@@ -92,6 +92,8 @@ features! {
             expiry of a key without putting the key. The Rust error is `Error::NeedsUpgrade`.",
         /// Whether a user can have the right `backup:*`.
         has_backup_right else "The right `backup:*` is refused.",
+        /// Whether a proposer may offer a state, and so needs one round trip.
+        has_offers,
         /// Whether tokens can expire.
         has_expiring_tokens,
         /// Whether the cluster replaces dead nodes by itself.

@@ -16,7 +16,7 @@ impl Proposer {
     /// Resumes the round after a step whose pager has failed. `has_pages` is false if the node could not fetch the
     /// missing pages.
     pub fn resume(&mut self, now: Tick, has_pages: bool, confirmed: &Confirmed, out: &mut Out, pager: &Pager<'_>) {
-        let Phase::Preparing { drawn, promises, tally } = &mut self.phase else { return };
+        let Phase::Preparing { drawn, promises, tally, .. } = &mut self.phase else { return };
         if tally.progress() == Progress::Met {
             let (drawn, promises) = (*drawn, std::mem::take(promises));
             if has_pages { self.propose(now, drawn, promises, confirmed, out, pager) } else { self.back_off(now, out) }

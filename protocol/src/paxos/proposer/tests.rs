@@ -362,6 +362,39 @@ fn a_steady_writer_of_a_linearizable_only_bucket_needs_one_round_trip() {
     assert_eq!(cluster.values(3), ["d"]);
 }
 
+/// Returns the requests that n1 has sent to n2 for a put, without the news of what was chosen.
+fn asked_of_a_peer(cluster: &mut Cluster, operation: Operation) -> Vec<&'static str> {
+    let mut proposer = cluster.proposer(1);
+    proposer.allow_offers(true);
+    cluster.sent.clear();
+    assert!(is_applied(&cluster.run_at(&mut proposer, 1, operation)));
+    let name = |request: &PaxosRequest| match request {
+        PaxosRequest::Prepare { .. } => Some("prepare"),
+        PaxosRequest::Accept { .. } => Some("accept"),
+        PaxosRequest::Offer { .. } => Some("offer"),
+        _ => None,
+    };
+    cluster.sent.iter().filter(|(to, _)| *to == NodeId(2)).filter_map(|(_, request)| name(request)).collect()
+}
+
+#[test]
+fn a_write_with_three_replicas_needs_one_round_trip() {
+    let mut cluster = Cluster::new();
+    cluster.run(2, put(2, 1, "a")).expect("a majority");
+    assert_eq!(asked_of_a_peer(&mut cluster, put(1, 1, "b")), ["offer"]);
+    assert_eq!([1, 2, 3].map(|node| cluster.values(node)), [["b"]; 3]);
+}
+
+#[test]
+fn a_proposer_whose_replica_is_behind_falls_back_to_two_phases() {
+    let mut cluster = Cluster::new();
+    cluster.down.insert(NodeId(1));
+    cluster.run(2, increment(2)).expect("a majority");
+    cluster.down.clear();
+    assert_eq!(asked_of_a_peer(&mut cluster, increment(1)), ["offer", "prepare", "accept"]);
+    assert_eq!(cluster.values(1), ["2"]);
+}
+
 /// An idle proposer is dropped. Its successor uses its prepared ballot, unless another proposer came in between.
 #[test]
 fn a_later_proposer_goes_on_in_one_round_trip() {
