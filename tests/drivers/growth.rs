@@ -296,8 +296,9 @@ fn check(kind: &str, few: Cost, many: Cost, nodes: f64) {
     let Allowed { forwards, rounds, partitions } = allowed(kind);
     let at_most =
         |what: &str, count: f64, limit: f64| assert!(count <= limit, "{kind}: {count:.1} {what}, for {limit:.1}");
-    // Three nodes also save messages by sending those of several keys together.
-    let messages = few.messages + 3.0 + 6.0 * forwards + 2.0 * nodes * rounds + 4.0 * partitions;
+    // Three nodes also save messages by sending those of several keys together: all those of a transaction.
+    let groups_of_replicas = if kind == "transaction of 2 keys" { 2.0 } else { 1.0 };
+    let messages = groups_of_replicas * few.messages + 3.0 + 6.0 * forwards + 2.0 * nodes * rounds + 4.0 * partitions;
     at_most("messages", many.messages, messages);
     // The coordinator of a scan has no copy of its own any more, and each node reads a little more than its share.
     let (bytes, records) = if rounds > 0.0 { (4.0, 1.75) } else { (1.1, 1.0) };
