@@ -200,27 +200,36 @@ fn history(cluster: &TestCluster) -> String {
     cluster.dir().join("history.jsonl").to_str().expect("a path in UTF-8").to_owned()
 }
 
+/// Counts the requests of several nodes. One node alone may be the first replica of few keys, and get few requests.
+async fn requests_at(cluster: &TestCluster, nodes: &[quorate_ring::NodeId]) -> f64 {
+    let mut requests = 0.0;
+    for node in nodes {
+        requests += cluster.metrics(*node).await.sum("quorate_requests_total");
+    }
+    requests
+}
+
 /// The short version of what is run for hours elsewhere.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn histories_are_linearizable_while_a_node_is_killed_and_another_paused() {
     let mut cluster = TestCluster::start(spec(3)).await;
     let file = history(&cluster);
     let bench =
-        ["bench", "--mix", "40r40w20c", "--level", "linearizable", "--keys", "5", "--clients", "12", "--seconds", "12"];
+        ["bench", "--mix", "40r40w20c", "--level", "linearizable", "--keys", "5", "--clients", "12", "--seconds", "20"];
     let mut command = quorate(&[&bench[..], &["--timeout", "3s", "--output", "json", "--history", &file]].concat());
     command.env("QUORATE_CLUSTER", cluster.seeds());
     let measuring = tokio::spawn(async move { finish(command, b"").await });
     eventually("the load is under way", async || {
-        let requests = cluster.metrics(N1).await.sum("quorate_requests_total");
+        let requests = requests_at(&cluster, &[N1, N2, N3]).await;
         seen(requests > 100.0, requests)
     })
     .await;
     cluster.kill(N2).expect("n2 runs");
     cluster.restart(N2).await.unwrap_or_else(|error| panic!("{error}"));
     cluster.stop(N3).await;
-    let before = cluster.metrics(N1).await.sum("quorate_requests_total");
+    let before = requests_at(&cluster, &[N1, N2]).await;
     eventually("the load goes on without n3", async || {
-        let requests = cluster.metrics(N1).await.sum("quorate_requests_total");
+        let requests = requests_at(&cluster, &[N1, N2]).await;
         seen(requests > before + 30.0, requests)
     })
     .await;
