@@ -1,6 +1,6 @@
 //! The first attempt at the local node: a gateway's read or plain put goes straight to the node in its process.
 //!
-//! That node answers by the deadline, so the attempt needs no routing and no timers. If the attempt fails, the
+//! The local node answers by the deadline, so the attempt needs no routing and no timers. If the attempt fails, the
 //! [driver](super::driver) goes on as if the driver had sent the attempt itself.
 
 use std::sync::Arc;
