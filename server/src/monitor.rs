@@ -103,7 +103,7 @@ impl Answered<'_> {
         }
         phases.extend((queued > self.micros / 10).then(|| format!("queued {}", Micros(queued))));
         let rest = Micros(self.micros.saturating_sub(queued));
-        phases.extend(transaction.map(|(it, _)| format!("votes of {} keys {rest}", it.keys.iter().count())));
+        phases.extend(transaction.map(|(it, _)| format!("votes of {} keys {rest}", it.keys.count())));
         phases.extend(receipt.filter(|it| it.rounds > 0).map(|it| format!("Paxos rounds: {}", it.rounds)));
         let replicas = if let Ending::Failed(failure) = self.ending {
             Some(&failure.replicas)

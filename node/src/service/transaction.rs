@@ -98,7 +98,8 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
         let (read, tokens): (Vec<_>, Vec<_>) = bulk.iter().flat_map(|bulk| &bulk.reads).cloned().unzip();
         let reads = in_keyspaces(node, &read)?.into_iter().zip(tokens).collect();
         let bulk = bulk.map(|bulk| (Staging::take(&bulk, &named, &mut parts, node.options()), bulk));
-        let keys = KeyNames::from_iter(keys).kept_by(if bulk.is_some() { Role::Primary } else { Role::Peer });
+        let role = if bulk.is_some() { Role::Primary } else { Role::Peer };
+        let keys = KeyNames::from_iter(keys).kept_by(role).encoded_for(node.layout().version());
         let commit = Commit { transaction: Arc::new(Transaction { id, since_ms, keys }), parts, attempt };
         let deadline = if bulk.is_some() { begun.after(micros_left) } else { deadline(node, begun, micros_left) };
         Ok(Checked {

@@ -26,7 +26,7 @@ use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::api::message::Aborted;
 use quorate_protocol::paxos::Change;
 use quorate_protocol::paxos::operation::Decision;
-use quorate_protocol::transaction::key_names::{KeyNames, Role};
+use quorate_protocol::transaction::key_names::Role;
 use quorate_protocol::transaction::votes::{KeyName, Transaction};
 
 use super::commit::{
@@ -127,7 +127,7 @@ async fn vote(
 ) -> Result<(), Objection> {
     let role = Role::Secondary(BTreeSet::from_iter(keys.iter().map(|key| key.bucket)).into_iter().collect());
     let ask = |index: usize| {
-        let names = KeyNames::from_iter([keys[0].clone(), keys[index].clone()]).kept_by(role.clone());
+        let names = transaction.keys.with_names([keys[0].clone(), keys[index].clone()]).kept_by(role.clone());
         let its =
             if index == 0 { Arc::clone(transaction) } else { Transaction { keys: names, ..**transaction }.into() };
         let response =

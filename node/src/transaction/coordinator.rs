@@ -23,6 +23,7 @@ use quorate_protocol::paxos::operation::Decision;
 use quorate_protocol::paxos::{Accepted, Change};
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
 use quorate_protocol::{Attempt, Level, OpId, Options, Tick};
 use quorate_ring::{NodeId, PreferenceList};
@@ -154,19 +155,18 @@ fn first_replica(node: &Node<impl Env>, key: &KeyName) -> NodeId {
     replicas(node, key).and_then(|replicas| replicas.iter().filter(answers).min_by_key(rank)).unwrap_or(node.me())
 }
 
-fn is_replica(node: &Node<impl Env>, key: &KeyName) -> bool {
-    node.partition(node.locate(key.bucket, &key.key).part()).is_some_and(|partition| partition.role.is_listed())
+fn is_replica(node: &Node<impl Env>, key: &StorageKey) -> bool {
+    node.partition(key.part()).is_some_and(|partition| partition.role.is_listed())
 }
 
 /// Whether this node is a sound replica of a key, and no other node has just changed the key.
-fn may_propose_here(node: &Node<impl Env>, name: &KeyName) -> bool {
-    let key = &node.locate(name.bucket, &name.key);
+fn may_propose_here(node: &Node<impl Env>, key: &StorageKey) -> bool {
     let is_busy_elsewhere = |last: Arc<Accepted>| {
         let is_recent = || last.state.once.latest_ms() + BUSY_MS > node.latest_ms();
         last.ballot.node != node.me() && (last.state.votes.is_held() || is_recent())
     };
     let accepted = || node.with_record(key, |records, store| records.accepted(store, key));
-    is_replica(node, name)
+    is_replica(node, key)
         && impairment::missed_by(node, node.me()) == 0
         && is_in_memory(node, key)
         && accepted().is_ok_and(|last| !last.is_some_and(is_busy_elsewhere))
@@ -252,7 +252,8 @@ impl<E: Env> Registers for Cluster<'_, E> {
         let deadline = self.deadline.unwrap_or_else(|| node.now().after(node.agree_within()));
         let is_alone =
             matches!(&change, Change::Vote(transaction, _) if transaction.keys.count() == 1 && !transaction.is_bulk());
-        let begins_here = if is_alone { is_replica(node, key) } else { may_propose_here(node, key) };
+        let stored = &node.locate(key.bucket, &key.key);
+        let begins_here = if is_alone { is_replica(node, stored) } else { may_propose_here(node, stored) };
         let mut replica = if begins_here { node.me() } else { first_replica(node, key) };
         let (mut was_sent, mut pause) = (false, RETRY_AFTER);
         loop {
@@ -294,8 +295,8 @@ impl<E: Env> Registers for Cluster<'_, E> {
     fn may_ask_many(&self, keys: &[KeyName]) -> bool {
         let node = self.node;
         let is_small = |name: &KeyName| {
-            let bytes = || large_requests::read_size(node, &node.locate(name.bucket, &name.key), false);
-            is_replica(node, name) && bytes().is_some_and(|bytes| bytes <= SMALL_BYTES_MAX)
+            let key = &node.locate(name.bucket, &name.key);
+            is_replica(node, key) && large_requests::read_size(node, key, false).is_some_and(|it| it <= SMALL_BYTES_MAX)
         };
         let are_small = || keys.len() <= MANY_KEYS_AT_ONCE && keys.iter().all(is_small);
         node.peers.has_far() || node.peers.round_trip_micros() > 0 || are_small()

@@ -94,6 +94,8 @@ features! {
         has_backup_right else "The right `backup:*` is refused.",
         /// Whether a proposer may offer a state, and so needs one round trip.
         has_offers,
+        /// Whether a vote has the key names of its transaction packed.
+        has_packed_names,
         /// Whether tokens can expire.
         has_expiring_tokens,
         /// Whether the cluster replaces dead nodes by itself.
@@ -118,6 +120,8 @@ features! {
         has_name_index,
         /// Whether each node that a scan asks gets a share of the scan's bytes.
         has_scan_shares,
+        /// Whether replicas answer a scan of names with digests.
+        has_scan_digests,
         /// Whether a watch asks only the replicas of its keys.
         has_narrow_watches,
         /// Whether the layout omits the groups that no bucket uses.
