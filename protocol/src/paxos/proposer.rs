@@ -147,6 +147,8 @@ struct Accepting {
     next: Option<Ballot>,
     /// Whether this is a one-round-trip write, for which nothing was prepared.
     sticky: bool,
+    /// Whether the proposal has the versions of a state that is known to be chosen.
+    keeps_chosen_versions: bool,
     /// The basis of an offer that no peer has accepted yet.
     offer: Option<Arc<OfferBasis>>,
     tally: Tally,
@@ -398,9 +400,16 @@ impl Proposer {
             } else {
                 out.sometimes(Mark::StickyRound);
                 let next = self.prepares_next(&state).then_some(drawn.ballot);
-                let proposal = Arc::new(Accepted { ballot, state });
-                let rejected = BTreeSet::new();
-                let accepting = Accepting { proposal, next, sticky: true, offer: None, tally, rejected, steps };
+                let accepting = Accepting {
+                    keeps_chosen_versions: state.seq == known.state.seq,
+                    proposal: Arc::new(Accepted { ballot, state }),
+                    next,
+                    sticky: true,
+                    offer: None,
+                    tally,
+                    rejected: BTreeSet::new(),
+                    steps,
+                };
                 return self.accept(now, accepting, out);
             }
         }
@@ -563,10 +572,10 @@ impl Proposer {
             return;
         }
         let Phase::Accepting(accepting) = std::mem::replace(&mut self.phase, Phase::Idle) else { return };
-        let Accepting { proposal, next, rejected, steps, sticky, .. } = *accepting;
+        let Accepting { proposal, next, rejected, steps, keeps_chosen_versions, .. } = *accepting;
         // A yes vote changes no value, and the transaction's outcome follows at once. Replicas learn only the outcome.
         let is_yes = matches!(&steps[..], [(_, Step { decision: Decision::Voted { .. }, .. })]);
-        let is_news = !(is_yes && sticky && self.known.as_ref().is_some_and(|it| it.state.seq == proposal.state.seq));
+        let is_news = !(is_yes && keeps_chosen_versions);
         for node in self.plan.homes.iter().filter(|_| is_news) {
             if matches!(self.reports.status(node), Some(ReplicaStatus::Down)) {
                 continue;

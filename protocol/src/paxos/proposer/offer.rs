@@ -98,13 +98,13 @@ impl Proposer {
         // After a disaster recovery, a round depends on more than an offer can check.
         let extension = self.extend(drawn, &promises, confirmed, out, pager).ok().filter(|it| !it.follows_recovery);
         let needs_second_phase = |it: &Extension| it.state != it.base && !self.is_lone_failure(it);
-        let Some(Extension { state, steps, base, known, found, .. }) = extension.filter(needs_second_phase) else {
-            return self.prepare_all(out);
-        };
+        let Some(extension) = extension.filter(needs_second_phase) else { return self.prepare_all(out) };
+        let Extension { state, steps, base, known, found, is_chosen, .. } = extension;
         out.sometimes(Mark::Offered);
         let basis = OfferBasis { accepted: found.ballot, known, horizon_ms: base.once.horizon_ms() };
         let accepting = Accepting {
             next: self.prepares_next(&state).then_some(drawn.next),
+            keeps_chosen_versions: is_chosen && state.seq == found.state.seq,
             proposal: Arc::new(Accepted { ballot, state }),
             sticky: false,
             offer: Some(Arc::new(basis)),

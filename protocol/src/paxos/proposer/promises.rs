@@ -25,7 +25,7 @@ pub(super) struct Extension {
     /// The highest state among the promises.
     pub(super) found: Accepted,
     /// Whether `base` is known to be chosen.
-    is_chosen: bool,
+    pub(super) is_chosen: bool,
     /// Whether `base` differs from `found` because of a disaster recovery.
     pub(super) follows_recovery: bool,
     /// The state that the round extends.
@@ -153,10 +153,17 @@ impl Proposer {
             let step = Step { decision, next: base, context, is_failure: true, is_found: false };
             return self.conclude(now, vec![(*ticket, step)], out);
         }
-        let next = self.prepares_next(&state).then_some(drawn.next);
-        let (proposal, tally) = (Arc::new(Accepted { ballot: drawn.ballot, state }), self.tally(now));
-        let rejected = BTreeSet::new();
-        self.accept(now, Accepting { proposal, next, sticky: false, offer: None, tally, rejected, steps }, out);
+        let accepting = Accepting {
+            next: self.prepares_next(&state).then_some(drawn.next),
+            keeps_chosen_versions: is_chosen && state.seq == found.state.seq,
+            proposal: Arc::new(Accepted { ballot: drawn.ballot, state }),
+            sticky: false,
+            offer: None,
+            tally: self.tally(now),
+            rejected: BTreeSet::new(),
+            steps,
+        };
+        self.accept(now, accepting, out);
     }
 
     /// Whether the round has only the first attempt of an operation that has failed. That failure needs no record.
