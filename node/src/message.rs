@@ -29,7 +29,7 @@ use crate::env::Page;
 use crate::repair::sync::poll::{PollRequest, Polled};
 use crate::service::bounded::BoundedRead;
 use crate::service::feed::replica::{ChangedKeys, ChangesRequest};
-use crate::service::scan::held::{HeldKey, HeldPage, Limit, PAGE_BYTES};
+use crate::service::scan::held::{DigestPage, HeldKey, HeldPage, Limit, PAGE_BYTES, Wanted};
 use crate::snapshot;
 use crate::transaction::commit::KeyResponse;
 
@@ -161,6 +161,8 @@ impl TaskRequest {
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
+            Self::Range(request) if request.wanted == Wanted::Digests => ProtocolVersion::V21,
+            Self::RangeTo(_, request) if request.wanted == Wanted::Digests => ProtocolVersion::V21,
             Self::Ping
             | Self::Replica(_)
             | Self::Range(_)
@@ -259,6 +261,8 @@ pub enum TaskResponse {
     ReadWithin(Staleness, Option<Siblings>),
     /// The partitions in which the peer has nothing for the consumer.
     Quiet(#[serde(deserialize_with = "at_most::<_, _, { SLOTS as usize }>")] Vec<PartitionId>),
+    /// The keys of the requested range, if only digests are wanted.
+    Digests(DigestPage),
 }
 
 impl TaskResponse {
@@ -281,6 +285,7 @@ impl TaskResponse {
             Self::Gateway(answer) => answer.len(),
             Self::Relayed(relayed) => relayed.iter().map(Relayed::bytes).sum(),
             Self::Range(page) => page.keys.iter().map(HeldKey::bytes).sum(),
+            Self::Digests(page) => page.bytes(),
             Self::Keys(page) => {
                 let versions = page.entries.iter().filter_map(|(_, versions)| versions.as_ref().map(Siblings::bytes));
                 page.entries.iter().map(|entry| size_of_val(entry) + entry.0.key.len()).chain(versions).sum()
@@ -383,8 +388,8 @@ pub struct RangeRequest {
     pub partitions: Vec<PartitionId>,
     /// The range of keys to read.
     pub range: Range,
-    /// Whether the values of the keys are wanted.
-    pub with_values: bool,
+    /// How much is wanted of each key.
+    pub wanted: Wanted,
     /// Most keys to return.
     pub keys_max: u32,
     /// The bytes at which the response ends, if they are fewer than a page has. Only [`TaskRequest::RangeShare`]

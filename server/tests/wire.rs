@@ -18,7 +18,7 @@ use bytes::Bytes;
 use quorate_anti_entropy::{Leaves, Listed, Part};
 use quorate_node::env::Page;
 use quorate_node::message::{KeysRequest, PurgedKeys, Taken, TaskRequest, TaskResponse};
-use quorate_node::service::scan::held::{HeldKey, HeldPage};
+use quorate_node::service::scan::held::{HeldKey, HeldPage, Wanted};
 use quorate_protocol::admission::users::{AccessChange, User};
 use quorate_protocol::api::collection::{Command, Counter, Kind};
 use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
@@ -433,12 +433,13 @@ fn peer_messages(lines: &mut String) {
         bucket: BucketId(0),
         partitions: vec![PartitionId(9), PartitionId(300)],
         range: Range { prefix: Bytes::new(), after: Some(key()), ..Range::default() },
-        with_values: false,
+        wanted: Wanted::Outlines,
         keys_max: 300,
         bytes_max: None,
     };
     line(lines, "range", &asked(TaskRequest::Range(range)));
-    let held = HeldKey::new(PartitionId(9), key(), KeyRecord { eventual: delta(), ..KeyRecord::default() }, true, 0);
+    let held =
+        HeldKey::new(PartitionId(9), key(), KeyRecord { eventual: delta(), ..KeyRecord::default() }, Wanted::Values, 0);
     let refused = vec![(PartitionId(300), Refusal::NotVouched)];
     let page = HeldPage { keys: vec![held], until: Some(key()), refused };
     line(lines, "range reply", &told(TaskResponse::Range(page)));

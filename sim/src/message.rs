@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_anti_entropy::Part;
 use quorate_node::message::{Calls, TaskRequest, TaskResponse};
+use quorate_node::service::scan::held::Versions;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::membership::incarnation::{IncarnationId, Incarnations, Position};
 use quorate_protocol::membership::layout::{Group, Layout, Placed};
@@ -425,10 +426,14 @@ fn show_answer(answer: &TaskResponse) -> String {
         TaskResponse::Refused(refusal) => refusal.to_string(),
         TaskResponse::Replica(replies) => list(replies, ToString::to_string),
         TaskResponse::Range(page) => {
-            let keys = list(&page.keys, |held| format!("{} {}", Key::named(&held.key), held.siblings.context()));
+            let keys = list(&page.keys, |held| match &held.versions {
+                Versions::Siblings(siblings) => format!("{} {}", Key::named(&held.key), siblings.context()),
+                Versions::Digest(digest) => format!("{} #{digest:x}", Key::named(&held.key)),
+            });
             let refused = list(&page.refused, |(partition, why)| format!("; k{} {why}", partition.0));
             format!("holds {keys} up to {}{refused}", or(page.until.as_deref(), "the end"))
         }
+        TaskResponse::Digests(page) => show_answer(&TaskResponse::Range(page.clone().into())),
         TaskResponse::Proposed(said) => match &**said {
             Ok(said) => Shown(&said.decision).to_string(),
             Err(failure) => format!("failed: {}, {}", failure.reason, failure.outcome),

@@ -48,6 +48,7 @@ use crate::admission::in_flight::{admit_weak, reserve};
 use crate::env::Event;
 use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
 use crate::reconfiguration::layout::tell;
+use crate::service::scan::held::Wanted;
 use crate::task::AT_ONCE_MAX;
 use crate::{Env, Node};
 
@@ -345,7 +346,7 @@ impl Partition {
             bucket: ask.keyspace,
             partitions: vec![self.progress.partition],
             range: Range { prefix: ask.prefix.clone(), after: self.progress.listing.clone(), ..Range::default() },
-            with_values: false,
+            wanted: Wanted::Outlines,
             keys_max: if next.more { next.keys.len() as u32 } else { ask.keys_max.div_ceil(AT_ONCE_MAX as u32) },
             bytes_max: None,
         };

@@ -30,6 +30,7 @@ use crate::admission::in_flight::Permit;
 use crate::coordinator::request::{Operation, Request, Response};
 use crate::membership::placement::former_missing;
 use crate::message::{Calls, RangeRequest, ReplicaCall, TaskRequest, TaskResponse};
+use crate::service::scan::held::Wanted;
 use crate::{Env, Node, coordinator};
 
 /// The most keys with a value that one former replica hands over for one page of a scan.
@@ -131,7 +132,7 @@ pub(super) async fn hand_over_range(
             return Err(failed(ReplicaStatus::Down));
         }
         let (partitions, keys_max) = (parts.keys().copied().collect(), request.keys_max.min(PAGE_KEYS_MAX));
-        let list = RangeRequest { partitions, keys_max, with_values: false, ..request.clone() };
+        let list = RangeRequest { partitions, keys_max, wanted: Wanted::Outlines, ..request.clone() };
         let page = scan::ask(node, former, list, deadline).await.map_err(failed)?;
         if let Some((_, refusal)) = page.refused.into_iter().find(|(_, refusal)| *refusal != Refusal::Stranger) {
             return Err(failed(ReplicaStatus::Refused(refusal)));

@@ -53,11 +53,9 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
     let answer = match request {
         TaskRequest::Ping => Ok(TaskResponse::Done),
         TaskRequest::Replica(Calls(calls)) => Ok(TaskResponse::Replica(replica(node, &calls, true).await)),
-        TaskRequest::Range(request) => scan::held(node, request).await.map(TaskResponse::Range),
-        TaskRequest::RangeTo(end, it) => scan::held(node, it.with(end, None)).await.map(TaskResponse::Range),
-        TaskRequest::RangeShare(bytes, end, it) => {
-            scan::held(node, it.with(end, Some(bytes))).await.map(TaskResponse::Range)
-        }
+        TaskRequest::Range(request) => scan::answer(node, request).await,
+        TaskRequest::RangeTo(end, it) => scan::answer(node, it.with(end, None)).await,
+        TaskRequest::RangeShare(bytes, end, it) => scan::answer(node, it.with(end, Some(bytes))).await,
         TaskRequest::ReadWithin(read) => Box::pin(bounded::answer(node, *read)).await,
         TaskRequest::Sums(parts) => sync::sums(node, from, &parts).map(TaskResponse::Sums),
         TaskRequest::Keys(request) => sync::keys(node, request).await.map(TaskResponse::Keys),
@@ -157,7 +155,7 @@ pub async fn replica(node: &Node<impl Env>, calls: &[ReplicaCall], is_background
         if is_background {
             throttle.next(node).await;
             spent = node.now().since(began);
-        } else if index % YIELD_EVERY == YIELD_EVERY - 1 {
+        } else if index > 0 && index % YIELD_EVERY == 0 {
             node.env.yield_now().await;
             spent = node.now().since(began);
         }

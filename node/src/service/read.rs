@@ -19,6 +19,7 @@ use crate::env::{Detail, Ending, Event, Op};
 use crate::message::{RangeRequest, ReplicaCall};
 use crate::replica::pages::fetch::{whole, whole_within};
 use crate::service::peer;
+use crate::service::scan::held::Wanted;
 use crate::service::scan::page;
 use crate::service::scan::page::Found;
 use crate::{Env, Node, coordinator};
@@ -229,12 +230,13 @@ pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanRep
     let level = request.level.unwrap_or_else(|| node.placement.default_level(&bucket));
     let deadline = deadline(node, begun, request.micros_left);
     let prefix = range.prefix.clone();
+    let only_names = if layout.version().has_scan_digests() { Wanted::Digests } else { Wanted::Outlines };
     let request = RangeRequest {
         epoch: node.epoch(),
         bucket: keyspace,
         partitions,
         range,
-        with_values,
+        wanted: if with_values { Wanted::Values } else { only_names },
         keys_max,
         bytes_max: None,
     };

@@ -20,7 +20,7 @@ use crate::env::{Disk, Event};
 use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
 use crate::replica::disk_latency;
 use crate::replica::pages::fetch::whole;
-use crate::service::scan::held::{HeldKey, HeldPage, KEYS_MAX, PAGE_BYTES, may_list};
+use crate::service::scan::held::{HeldKey, HeldPage, KEYS_MAX, PAGE_BYTES, Wanted, may_list};
 use crate::service::scan::page::{Found, HEDGE_FACTOR, Scan, ScanEffect, ScanInput, ScanPage, ScanPlan, has_moved};
 use crate::{Env, Node, coordinator};
 
@@ -188,7 +188,7 @@ async fn carry_out(
             {
                 found = Box::pin(loaded(node, (request.bucket, &key), unsettled, deadline)).await;
             }
-            if let (Ok(found), false) = (&mut found, request.with_values) {
+            if let (Ok(found), false) = (&mut found, request.wanted == Wanted::Values) {
                 found.siblings = found.siblings.outline();
             }
             ScanInput::Read(key, found)
@@ -219,6 +219,7 @@ pub(super) async fn ask(
     };
     match node.env.ask(to, request, deadline.since(node.now())).await {
         Ok(TaskResponse::Range(page)) => Ok(page),
+        Ok(TaskResponse::Digests(page)) => Ok(page.into()),
         other => Err(status_of(other)),
     }
 }
@@ -232,6 +233,13 @@ pub(super) fn status_of(answer: Result<TaskResponse, NoAnswer>) -> ReplicaStatus
         Err(NoAnswer::Overloaded) => ReplicaStatus::Refused(Refusal::Overloaded),
         Err(NoAnswer::Unreachable | NoAnswer::Broken) => ReplicaStatus::Down,
     }
+}
+
+/// Answers a peer's request for a range.
+pub(super) async fn answer(node: &Node<impl Env>, request: RangeRequest) -> Result<TaskResponse, Refusal> {
+    let wanted = request.wanted;
+    let page = held(node, request).await?;
+    Ok(if wanted == Wanted::Digests { TaskResponse::Digests(page.into()) } else { TaskResponse::Range(page) })
 }
 
 /// Returns a page of the keys that this node holds in a range.

@@ -24,7 +24,11 @@ impl Message for ClientMessage<PeerRequest> {
                 PeerRequest::Replica { .. }
                 | PeerRequest::Forward { .. }
                 | PeerRequest::Ask {
-                    question: TaskRequest::Replica(_) | TaskRequest::Range(_) | TaskRequest::RangeTo(..),
+                    question:
+                        TaskRequest::Replica(_)
+                        | TaskRequest::Range(_)
+                        | TaskRequest::RangeTo(..)
+                        | TaskRequest::RangeShare(..),
                     ..
                 } => MessageKind::Request,
                 PeerRequest::Ping { .. } | PeerRequest::Ask { .. } => MessageKind::Heartbeat,
@@ -39,7 +43,10 @@ impl Message for Response<Unsent<PeerResponse>> {
     fn kind(&self) -> MessageKind {
         match self.message.as_ref().map(Unsent::answer) {
             Ok(PeerResponse::Replica(_) | PeerResponse::Forward(_))
-            | Ok(PeerResponse::Ask((TaskResponse::Replica(_) | TaskResponse::Range(_), _)))
+            | Ok(PeerResponse::Ask((
+                TaskResponse::Replica(_) | TaskResponse::Range(_) | TaskResponse::Digests(_),
+                _,
+            )))
             | Err(_) => MessageKind::Reply,
             Ok(PeerResponse::Ping(_) | PeerResponse::Ask(_)) => MessageKind::Heartbeat,
         }

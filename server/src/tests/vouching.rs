@@ -1,6 +1,7 @@
 //! A new node serves once a majority of the other members vouch for it.
 
 use quorate_node::service;
+use quorate_node::service::scan::held::Wanted;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::api::range::Range;
 use quorate_protocol::membership::incarnation::{IncarnationId, Position, Since};
@@ -61,7 +62,7 @@ async fn a_new_node_serves_no_client_and_is_no_replica() {
         bucket,
         partitions: vec![partition],
         range,
-        with_values: false,
+        wanted: Wanted::Outlines,
         keys_max: 1,
         bytes_max: None,
     };

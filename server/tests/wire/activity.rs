@@ -1,6 +1,7 @@
 //! The messages of traces, of the slow log, and of scans with an end.
 
 use quorate_node::message::{RangeRequest, TaskRequest};
+use quorate_node::service::scan::held::Wanted;
 use quorate_protocol::BucketId;
 use quorate_protocol::api::range::{Order, Range, RangeEnd};
 use quorate_ring::RingEpoch;
@@ -16,7 +17,7 @@ pub(super) fn messages(lines: &mut String) {
         bucket: BucketId(1),
         partitions: vec![],
         range,
-        with_values: true,
+        wanted: Wanted::Values,
         keys_max: 9,
         bytes_max: None,
     };

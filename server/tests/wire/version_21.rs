@@ -1,8 +1,10 @@
-//! What version 21 adds: fences in transactions, functions with an expiry, witnesses of the feed, traces, offers.
+//! What version 21 adds: fences in transactions, functions with an expiry, witnesses of the feed, traces, offers,
+//! packed key names, and digests in scans.
 
 use quorate_node::message::{RangeRequest, TaskRequest, TaskResponse};
 use quorate_node::service::bounded::BoundedRead;
 use quorate_node::service::feed::replica::ChangesRequest;
+use quorate_node::service::scan::held::{HeldKey, HeldPage, Wanted};
 use quorate_protocol::api::feed::{FeedRequest, Freshness, Progress};
 use quorate_protocol::api::range::{Followed, Range, RangeEnd};
 use quorate_protocol::api::staleness::Staleness;
@@ -14,12 +16,13 @@ use quorate_protocol::paxos::message::{OfferBasis, Promise};
 use quorate_protocol::paxos::{Ballot, Change, Function, PaxosReply, PaxosRequest};
 use quorate_protocol::quorum::announce::Recalled;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
-use quorate_protocol::transaction::votes::{Stage, Update};
-use quorate_protocol::{Body, BucketId, Context, ProtocolVersion, ScopedLevel, Siblings};
+use quorate_protocol::transaction::key_names::{KeyNames, Role};
+use quorate_protocol::transaction::votes::{KeyName, Stage, Update};
+use quorate_protocol::{Body, BucketId, Context, KeyRecord, ProtocolVersion, ScopedLevel, Siblings};
 use quorate_ring::{NodeId, PartitionId, RingEpoch};
 use quorate_rpc::kv::{Diagnostics, FollowRequest, KeyValueResponse, LinkReport};
 
-use super::{KeyValueRequest, ballot, compare, dot, key, layout, line, proposal, token};
+use super::{KeyValueRequest, ballot, compare, delta, dot, key, layout, line, proposal, token};
 
 #[test]
 fn the_bytes_of_version_21_are_frozen() {
@@ -44,6 +47,7 @@ fn the_bytes_of_version_21_are_frozen() {
     }
     messages(lines);
     offers(lines);
+    packed_names(lines);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-21.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");
@@ -93,10 +97,25 @@ fn offers(lines: &mut String) {
     line(lines, "offer", &PaxosRequest::Offer { proposal: proposal().into(), next: Some(ballot()), basis });
 }
 
+/// A vote stores the names, so these bytes are also on disks of format 15.
+fn packed_names(lines: &mut String) {
+    let name = |(bucket, key): (u32, &'static str)| KeyName { bucket: BucketId(bucket), key: key.into() };
+    let names = KeyNames::from_iter([(7, "cart:1"), (7, "cart:2"), (300, "c")].map(name));
+    for (of, role) in
+        [("peer", Role::Peer), ("primary", Role::Primary), ("secondary", Role::Secondary(vec![BucketId(7)]))]
+    {
+        line(lines, &format!("packed names of a {of}"), &names.clone().kept_by(role).encoded_for(ProtocolVersion::V21));
+    }
+}
+
 fn large_clusters(lines: &mut String) {
     let (epoch, bucket, range) = (RingEpoch(300), BucketId(1), Range::default());
     let request =
-        RangeRequest { epoch, bucket, partitions: vec![], range, with_values: true, keys_max: 9, bytes_max: None };
+        RangeRequest { epoch, bucket, partitions: vec![], range, wanted: Wanted::Values, keys_max: 9, bytes_max: None };
+    line(lines, "range of digests", &TaskRequest::Range(RangeRequest { wanted: Wanted::Digests, ..request.clone() }));
+    let record = KeyRecord { eventual: delta(), ..KeyRecord::default() };
+    let keys = vec![HeldKey::new(PartitionId(9), key(), record, Wanted::Digests, 0)];
+    line(lines, "digests", &TaskResponse::Digests(HeldPage { keys, until: Some(key()), refused: Vec::new() }.into()));
     line(lines, "range share", &TaskRequest::RangeShare(300, RangeEnd::default(), request.into()));
     let bound = "within:2s".parse::<ScopedLevel>().ok().and_then(|level| level.scope().bound()).expect("a bound");
     let read = BoundedRead { bucket, key: key(), bound, seen: None };

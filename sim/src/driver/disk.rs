@@ -111,7 +111,7 @@ impl Disk for Handle {
             let mut records = records.filter(|(key, _)| is_wanted(**key)).collect();
             while let Some((key, record)) = request.range.end.order.pop(&mut records) {
                 let name = key.name();
-                let held = HeldKey::new(key.partition(), name, record.clone(), request.with_values, now_ms);
+                let held = HeldKey::new(key.partition(), name, record.clone(), request.wanted, now_ms);
                 // Deleted keys end a page too: a run has too few keys to reach the real limit on deleted keys.
                 let goes_on =
                     page.push(held, &mut fill, request.limit()) && page.keys.len() < request.keys_max as usize;

@@ -79,7 +79,16 @@ def test_dbsize_reads_all_keys_only_of_a_small_bucket(tmp_path):
         load(nodes, range(700, 10_100))
         before = nodes.metric("quorate_keys_scanned")
         assert redis("DBSIZE") == 10_100
-        assert 0 < nodes.metric("quorate_keys_scanned") - before < 2_000
+        assert 0 < nodes.metric("quorate_keys_scanned") - before < 100
+
+
+def test_dbsize_is_exact_after_most_keys_have_expired(tmp_path):
+    with few_partitions(tmp_path) as nodes, contextlib.closing(nodes.redis()) as redis:
+        rows = "".join(f"short:{key}\t1\n" for key in range(10_100))
+        nodes.run("load", "-", "--format=tsv", "--ttl=2s", stdin=rows)
+        load(nodes, range(7))
+        eventually(lambda: redis("KEYS", "short:*") == [])
+        assert redis("DBSIZE") == 7
 
 
 def test_a_start_does_not_read_the_keys_under_a_quota_again(tmp_path):

@@ -31,8 +31,12 @@ use crate::redis::resp::{Answer, Error, REPLY_BYTES_MAX, Reply, SYNTAX, TOO_LONG
 /// Most keys that one call takes from one partition.
 const COUNT_MAX: usize = 16_384;
 
-/// `DBSIZE` reads this many keys before it asks the nodes for their counts.
+/// The nodes' counts include keys that have just expired. So `DBSIZE` asks for those counts only if a few partitions
+/// have this many keys each, or else if the bucket has `FIRST_KEYS`.
+const SAMPLED_KEYS: u64 = 8;
+const SAMPLED_PARTITIONS: u16 = 3;
 const FIRST_KEYS: u64 = 500;
+
 /// `DBSIZE` reads all keys unless the nodes' counts are higher than this number.
 const EXACT_KEYS_MAX: u64 = 10_000;
 
@@ -152,10 +156,14 @@ impl Caller {
 
     async fn count(&self) -> Result<u64, Error> {
         let bucket = self.bucket_for(None);
-        // This scan also checks that the caller may read the whole bucket.
-        let first = bucket.keys().limit(FIRST_KEYS).count().await?;
-        if first < FIRST_KEYS {
-            return Ok(first);
+        // These scans also check that the caller may read the whole bucket.
+        let sampled = 0..SAMPLED_PARTITIONS.min(self.gateway.client.ring().partitions().count());
+        let sample = |partition| bucket.keys().partition(PartitionId(partition)).limit(SAMPLED_KEYS).count();
+        if try_join_all(sampled.map(sample)).await?.into_iter().any(|keys| keys < SAMPLED_KEYS) {
+            let first = bucket.keys().limit(FIRST_KEYS).count().await?;
+            if first < FIRST_KEYS {
+                return Ok(first);
+            }
         }
         Ok(match self.gateway.node.estimate_keys(bucket.name()).await {
             Some(estimate) if estimate > EXACT_KEYS_MAX => estimate,

@@ -6,6 +6,9 @@ pub(crate) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
     let mut star = None;
     while let [byte, rest @ ..] = text {
         if let [b'*', behind @ ..] = pattern {
+            if behind.is_empty() {
+                return true;
+            }
             (pattern, star) = (behind, Some((behind, text)));
         } else if let Some(behind) = one(pattern, *byte) {
             (pattern, text) = (behind, rest);

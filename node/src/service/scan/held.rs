@@ -6,7 +6,8 @@ use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::record::{PartitionRecord, Role};
 use quorate_protocol::{KeyRecord, Siblings};
 use quorate_ring::{PartitionId, RingEpoch};
-use serde::{Deserialize, Serialize};
+use serde::ser::Error;
+use serde::{Deserialize, Serialize, Serializer};
 
 /// Most keys of one page.
 pub const KEYS_MAX: u32 = 4_096;
@@ -17,6 +18,9 @@ pub const PAGE_BYTES: usize = 1 << 20;
 /// The smallest share of [`PAGE_BYTES`].
 const SHARE_BYTES_MIN: usize = 16 << 10;
 
+/// The most bytes that a key of a [`DigestPage`] takes beside its name.
+const DIGEST_BYTES: usize = 17;
+
 /// One replica's copy of a key, as a scan sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HeldKey {
@@ -24,8 +28,8 @@ pub struct HeldKey {
     pub partition: PartitionId,
     /// The key.
     pub key: Bytes,
-    /// The key's versions, without their values if only keys are wanted.
-    pub siblings: Siblings,
+    /// The key's versions, in as much detail as the request has asked for.
+    pub versions: Versions,
     /// Whether one of the versions is a value.
     pub has_value: bool,
     /// Whether the replica knows the outcome of its last accepted Paxos state, and of any transaction that writes the
@@ -33,10 +37,51 @@ pub struct HeldKey {
     pub is_decided: bool,
 }
 
+/// The versions of a key in a replica's page. Only a [`DigestPage`] carries digests between nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
+#[serde(from = "Siblings")]
+pub enum Versions {
+    /// The versions, or their outline.
+    Siblings(Siblings),
+    /// The digest of the outline, which shows only whether replicas agree.
+    Digest(u64),
+}
+
+impl Versions {
+    /// Returns the versions or their outline, unless there is only a digest.
+    #[must_use]
+    pub fn siblings(&self) -> Option<&Siblings> {
+        if let Self::Siblings(siblings) = self { Some(siblings) } else { None }
+    }
+}
+
+impl From<Siblings> for Versions {
+    fn from(siblings: Siblings) -> Self {
+        Self::Siblings(siblings)
+    }
+}
+
+impl Serialize for Versions {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.siblings().ok_or_else(|| S::Error::custom("a digest needs a page of digests"))?.serialize(serializer)
+    }
+}
+
+/// How much a scan wants to know of each key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Wanted {
+    /// The versions without their values.
+    Outlines,
+    /// The versions with their values.
+    Values,
+    /// Only a digest of each outline. Since version 21.
+    Digests,
+}
+
 impl HeldKey {
     /// Builds a replica's copy of a key from what its record shows at the time `now_ms`.
     #[must_use]
-    pub fn new(partition: PartitionId, key: Bytes, mut record: KeyRecord, with_values: bool, now_ms: u64) -> Self {
+    pub fn new(partition: PartitionId, key: Bytes, mut record: KeyRecord, wanted: Wanted, now_ms: u64) -> Self {
         // Another replica may know a later expiry for the same entries. Merged with this expired version, it would lose
         // the entries.
         let is_in_doubt = !record.eventual.is_plain() && record.eventual.has_expired(now_ms);
@@ -45,16 +90,21 @@ impl HeldKey {
         let accepted = record.paxos.accepted.as_ref();
         let is_decided = accepted.is_none_or(|it| it.ballot == record.paxos.decided && !it.state.votes.has_writer());
         let has_value = record.eventual.has_value();
-        let siblings = if with_values { record.eventual } else { record.eventual.outline() };
-        Self { partition, key, siblings, has_value, is_decided: is_decided && !is_in_doubt }
+        let versions = match wanted {
+            Wanted::Outlines => record.eventual.outline().into(),
+            Wanted::Values => record.eventual.into(),
+            Wanted::Digests => Versions::Digest(record.eventual.outline_digest()),
+        };
+        Self { partition, key, versions, has_value, is_decided: is_decided && !is_in_doubt }
     }
 
     /// Returns the approximate size of the key and its versions, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
+        let Some(siblings) = self.versions.siblings() else { return self.key.len() + DIGEST_BYTES };
         // The coordinator loads a paged collection if it fits into a value.
-        let paged = self.siblings.is_paged().then(|| self.siblings.collection_bytes().min(PAGE_BYTES));
-        self.key.len() + self.siblings.bytes() + paged.unwrap_or(0)
+        let paged = siblings.is_paged().then(|| siblings.collection_bytes().min(PAGE_BYTES));
+        self.key.len() + siblings.bytes() + paged.unwrap_or(0)
     }
 }
 
@@ -67,6 +117,57 @@ pub struct HeldPage {
     pub until: Option<Bytes>,
     /// The partitions for which the replica does not answer, each with the reason.
     pub refused: Vec<(PartitionId, Refusal)>,
+}
+
+/// A [`HeldPage`] on the wire, if the scan wants [digests](Wanted::Digests).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DigestPage {
+    keys: Vec<DigestKey>,
+    until: Option<Bytes>,
+    refused: Vec<(PartitionId, Refusal)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct DigestKey {
+    partition: PartitionId,
+    key: Bytes,
+    digest: [u8; 8],
+    has_value: bool,
+    is_decided: bool,
+}
+
+impl DigestPage {
+    /// Returns the approximate size of the page, in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.keys.iter().map(|it| it.key.len() + DIGEST_BYTES).sum()
+    }
+}
+
+impl From<HeldPage> for DigestPage {
+    fn from(HeldPage { keys, until, refused }: HeldPage) -> Self {
+        let digested = |HeldKey { partition, key, versions, has_value, is_decided }| {
+            let digest = match versions {
+                Versions::Siblings(siblings) => siblings.outline_digest(),
+                Versions::Digest(digest) => digest,
+            };
+            DigestKey { partition, key, digest: digest.to_le_bytes(), has_value, is_decided }
+        };
+        Self { keys: keys.into_iter().map(digested).collect(), until, refused }
+    }
+}
+
+impl From<DigestPage> for HeldPage {
+    fn from(DigestPage { keys, until, refused }: DigestPage) -> Self {
+        let held = |DigestKey { partition, key, digest, has_value, is_decided }| HeldKey {
+            partition,
+            key,
+            versions: Versions::Digest(u64::from_le_bytes(digest)),
+            has_value,
+            is_decided,
+        };
+        Self { keys: keys.into_iter().map(held).collect(), until, refused }
+    }
 }
 
 /// The size at which a page ends. The key that reaches either number is the page's last.
@@ -144,6 +245,9 @@ impl HeldPage {
     /// Merges two pages of different partitions, and keeps the first keys.
     #[must_use]
     pub fn joined(mut self, other: Self, limit: Limit, order: Order) -> Self {
+        if self == Self::default() {
+            return other;
+        }
         self.refused.extend(other.refused);
         let until = [self.until, other.until].into_iter().flatten().min_by(|a, b| order.of(a, b));
         let mut keys = self.keys;

@@ -13,7 +13,7 @@ use quorate_protocol::api::range::Range;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::transaction::listing::{KeyRange, Listed, Listing};
 
-use super::held::KEYS_MAX;
+use super::held::{KEYS_MAX, Wanted};
 use super::page::{ScanPlan, has_moved};
 use super::{attempt, plan};
 use crate::admission::in_flight::reserve;
@@ -66,7 +66,7 @@ async fn list_without(
             bucket,
             partitions,
             range: rest,
-            with_values: false,
+            wanted: Wanted::Outlines,
             keys_max: KEYS_MAX,
             bytes_max: None,
         };

@@ -138,7 +138,7 @@ pub enum ScanEffect {
 /// The contents of a key that a scan has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// The key's versions, without their values if only keys were wanted.
+    /// The key's versions, without their values if only keys were wanted. The set may be empty if only digests were.
     pub siblings: Siblings,
     /// Whether one of the versions is a value.
     pub has_value: bool,
@@ -465,34 +465,36 @@ impl Scan {
     fn merge(&mut self, now: Tick, out: &mut Out) {
         self.continuing.clear();
         let answers = self.requests.iter_mut().filter_map(|question| question.answer.take());
-        let (mut ends, mut held) = (Vec::new(), BTreeMap::<Bytes, Vec<HeldKey>>::new());
+        let (mut ends, mut copies) = (Vec::new(), Vec::new());
         for answer in answers {
             ends.extend(answer.until);
-            for key in answer.keys {
-                held.entry(key.key.clone()).or_default().push(key);
-            }
+            copies.extend(answer.keys);
         }
         let order = self.plan.order;
+        // Each answer is sorted, so this sort merges them.
+        copies.sort_by(|a, b| order.of(&a.key, &b.key));
         let shortest = ends.iter().min_by(|a, b| order.of(a, b));
         let all_cover = |end: &&Bytes| Some(*end) == shortest || self.plan.options.has(Defect::PagesUnitedTooFar);
         self.next = ends.iter().filter(all_cover).max_by(|a, b| order.of(a, b)).cloned();
         let (mut keys, mut fill, answered) = (Vec::new(), Fill::default(), self.answered_by_partition());
-        while let Some((key, held)) = order.pop(&mut held) {
-            if self.next.as_ref().is_some_and(|end| order.of(&key, end).is_gt()) {
+        let no_versions = Siblings::empty();
+        for held in copies.chunk_by(|a, b| a.key == b.key) {
+            let key = &held[0].key;
+            if self.next.as_ref().is_some_and(|end| order.of(key, end).is_gt()) {
                 break;
             }
             if fill.is_full(Limit::of_page(self.plan.keys_max)) {
                 self.next = keys.last().map(|(last, _): &(Bytes, _)| last.clone());
                 break;
             }
-            if self.plan.listing_skips.as_ref().is_some_and(|skipped| skipped.contains(&key)) {
+            if self.plan.listing_skips.as_ref().is_some_and(|skipped| skipped.contains(key)) {
                 continue;
             }
             let has_value = held.iter().any(|held| held.has_value);
-            let found = self.agreed(held, &answered);
+            let found = self.agreed(held, &answered, &no_versions);
             if found.as_ref().is_none_or(|found| self.shows(found)) {
                 fill.add(has_value, key.len() + found.as_ref().map_or(0, |found| found.siblings.bytes()));
-                keys.push((key, found.map(Ok)));
+                keys.push((key.clone(), found.map(Ok)));
             }
         }
         self.keys = Some(keys);
@@ -517,24 +519,20 @@ impl Scan {
     }
 
     /// Returns what a read of the key would find, if the replicas' responses are enough to know that.
-    fn agreed(&self, mut held: Vec<HeldKey>, answered: &[usize]) -> Option<Found> {
-        let first = held.pop()?;
+    fn agreed(&self, held: &[HeldKey], answered: &[usize], no_versions: &Siblings) -> Option<Found> {
+        let (first, held) = held.split_last()?;
+        let siblings = first.versions.siblings().unwrap_or(no_versions).clone();
         if self.plan.finishes && self.plan.level != Level::Linearizable {
             let is_decided = first.is_decided && held.iter().all(|other| other.is_decided);
-            let siblings = held.iter().fold(first.siblings, |all, other| all.merged(&other.siblings));
+            let siblings = held.iter().filter_map(|other| other.versions.siblings()).fold(siblings, Siblings::merged);
             return is_decided.then(|| Found::new(siblings, None));
         }
         let answered = answered.get(usize::from(first.partition.0)).copied().unwrap_or(0);
-        let is_same = |other: &HeldKey| other.is_decided && other.siblings == first.siblings;
+        let is_same = |other: &HeldKey| other.is_decided && other.versions == first.versions;
         let is_agreed = first.is_decided && held.len() + 1 == answered && held.iter().all(is_same);
         let is_disputed = !is_agreed && !self.plan.options.has(Defect::DisagreementNotRead);
         let is_read = self.plan.level == Level::Linearizable || is_disputed;
-        (!is_read).then_some(Found {
-            siblings: first.siblings,
-            has_value: first.has_value,
-            is_hidden: false,
-            state: None,
-        })
+        (!is_read).then_some(Found { siblings, has_value: first.has_value, is_hidden: false, state: None })
     }
 
     fn read_on(&mut self, now: Tick, out: &mut Out) {

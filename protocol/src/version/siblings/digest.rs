@@ -13,22 +13,33 @@ impl Siblings {
     /// Returns a hash of the set's context, versions and entries, or `None` unless the set is settled.
     #[must_use]
     pub fn digest(&self) -> Option<u64> {
-        // An expired value can leave a tombstone under its own dot.
-        let versions = self.live().fold(add_context(0, self.context()), |digest, (dot, version)| {
-            add(digest, dot, [1 + u64::from(version.value().is_some()), version.hlc.0])
-        });
+        let versions = self.digest_of_versions();
         if self.is_plain() {
             return Some(versions);
         }
         let places = &self.0.places;
-        let mut digest = add_words(versions, [places.0.digest(|| of_places(places))]);
-        for (place, ahead) in &self.known().ahead {
-            digest = add_context(add_place(digest, place), ahead);
-        }
+        let mut digest = self.add_ahead(add_words(versions, [places.0.digest(|| of_places(places))]));
         for root in self.roots() {
             digest = add_words(digest, [root.tree.into(), root.id.0 as u64, (root.id.0 >> 64) as u64]);
         }
         self.is_settled().then_some(digest)
+    }
+
+    /// Returns a hash of the set's [outline](Self::outline), which needs no pass through the entries.
+    #[must_use]
+    pub fn outline_digest(&self) -> u64 {
+        self.add_ahead(self.digest_of_versions())
+    }
+
+    fn digest_of_versions(&self) -> u64 {
+        // An expired value can leave a tombstone under its own dot.
+        self.live().fold(add_context(0, self.context()), |digest, (dot, version)| {
+            add(digest, dot, [1 + u64::from(version.value().is_some()), version.hlc.0])
+        })
+    }
+
+    fn add_ahead(&self, digest: u64) -> u64 {
+        self.known().ahead.iter().fold(digest, |digest, (place, ahead)| add_context(add_place(digest, place), ahead))
     }
 }
 
@@ -110,5 +121,6 @@ mod tests {
             both,
         ];
         assert_eq!(sets.iter().filter_map(Siblings::digest).collect::<BTreeSet<_>>().len(), sets.len());
+        assert_eq!(sets.iter().map(Siblings::outline_digest).collect::<BTreeSet<_>>().len(), sets.len());
     }
 }

@@ -33,10 +33,15 @@ const KEPT_BYTES_MAX: usize = 64 << 10;
 /// The names that a page may pass over for each partition that it is about. Names of other partitions cost little.
 const NAMES_FOR_EACH_PARTITION: usize = 16;
 
+/// A partition's current key, and its iterator unless that was dropped.
+type Walk<'a> = ((Bytes, PartitionId), Option<DBRawIterator<'a>>);
+
 /// The iterators of the merge, by their current key.
 #[derive(Default)]
 struct Walks<'a> {
     by_key: BTreeMap<(Bytes, PartitionId), Option<DBRawIterator<'a>>>,
+    /// The only iterator, if there is no other. Most scans by Redis clients are of one partition.
+    only: Option<Walk<'a>>,
     failed: Vec<(PartitionId, rocksdb::Error)>,
 }
 
@@ -46,7 +51,20 @@ impl<'a> Walks<'a> {
             return self.failed.extend(walk.status().err().map(|error| (partition, error)));
         };
         let (key, is_kept) = (Bytes::copy_from_slice(&key[PREFIX_BYTES..]), value.len() <= KEPT_BYTES_MAX);
-        self.by_key.insert((key, partition), is_kept.then_some(walk));
+        let walk = ((key, partition), is_kept.then_some(walk));
+        if self.is_empty() {
+            self.only = Some(walk);
+        } else {
+            self.by_key.extend(self.only.take().into_iter().chain([walk]));
+        }
+    }
+
+    fn pop(&mut self, order: Order) -> Option<Walk<'a>> {
+        self.only.take().or_else(|| order.pop(&mut self.by_key))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.only.is_none() && self.by_key.is_empty()
     }
 }
 
@@ -106,7 +124,7 @@ pub(crate) fn by_names(
         let stored = engine.record(key.as_bytes()).map_err(|error| database.failed(&engine, error)).ok()?;
         let record = stored.map(|value| database.decode(key.as_bytes(), &value)).transpose().ok()?;
         let name = Bytes::copy_from_slice(key.key());
-        let held = record.map(|record| HeldKey::new(key.partition(), name, record, request.with_values, now_ms));
+        let held = record.map(|record| HeldKey::new(key.partition(), name, record, request.wanted, now_ms));
         if keys.is_empty() {
             keys.extend(next()?);
         }
@@ -147,7 +165,7 @@ fn first_of(
         walks.add(partition, begin(partition, &first, &end));
     }
     let (mut fill, mut goes_on) = (Fill::default(), true);
-    while goes_on && let Some(((key, partition), walk)) = order.pop(&mut walks.by_key) {
+    while goes_on && let Some(((key, partition), walk)) = walks.pop(order) {
         if until.is_some_and(|until| order.of(&key, until).is_gt()) {
             break;
         }
@@ -157,13 +175,13 @@ fn first_of(
         });
         // After a new seek the record may be gone.
         if let Some((stored, value)) = walk.item().filter(|(stored, _)| stored[PREFIX_BYTES..] == key) {
-            let held = HeldKey::new(partition, key, database.decode(stored, value)?, request.with_values, now_ms);
+            let held = HeldKey::new(partition, key, database.decode(stored, value)?, request.wanted, now_ms);
             goes_on = page.push(held, &mut fill, request.limit());
             if order == Order::Ascending { walk.next() } else { walk.prev() }
         }
         walks.add(partition, walk);
     }
-    if !goes_on && !walks.by_key.is_empty() {
+    if !goes_on && !walks.is_empty() {
         page.cut();
     }
     for (partition, error) in walks.failed {

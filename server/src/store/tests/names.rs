@@ -1,6 +1,7 @@
 //! The name index: short pages, through a migration, kills and wipes.
 
 use bytes::Bytes;
+use quorate_node::service::scan::held::Wanted;
 use quorate_protocol::api::range::{Order, Range, RangeEnd};
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::{BucketId, ProtocolVersion};
@@ -57,7 +58,7 @@ fn names(store: &Store) -> Option<Vec<StorageKey>> {
 
 fn request(partitions: impl Iterator<Item = u16>, range: Range, keys_max: u32) -> RangeRequest {
     let (epoch, partitions) = (RingEpoch(1), partitions.map(PartitionId).collect());
-    RangeRequest { epoch, bucket: BUCKET, partitions, range, with_values: true, keys_max, bytes_max: None }
+    RangeRequest { epoch, bucket: BUCKET, partitions, range, wanted: Wanted::Values, keys_max, bytes_max: None }
 }
 
 #[test]

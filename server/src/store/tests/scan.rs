@@ -1,6 +1,7 @@
 //! Scans: one bucket in one partition, in order, page by page.
 
 use bytes::Bytes;
+use quorate_node::service::scan::held::Wanted;
 use quorate_protocol::api::range::{Order, Range, RangeEnd};
 use quorate_ring::RingEpoch;
 
@@ -94,7 +95,7 @@ fn a_range_has_the_keys_of_many_partitions_in_one_order() {
         loop {
             let (epoch, bucket, partitions) = (RingEpoch(1), BucketId(0), partitions.clone());
             let request =
-                RangeRequest { epoch, bucket, partitions, range, with_values: true, keys_max, bytes_max: None };
+                RangeRequest { epoch, bucket, partitions, range, wanted: Wanted::Values, keys_max, bytes_max: None };
             let page = store.range(&request.partitions, &request, 0).expect("readable");
             assert!(page.keys.len() <= keys_max as usize && page.refused.is_empty());
             seen.extend(page.keys.into_iter().map(|held| held.key));

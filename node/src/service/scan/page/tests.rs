@@ -1,5 +1,6 @@
 //! Scan tests on a cluster of maps: under any failure, each page equals the result of reading every key.
 
+use crate::service::scan::held::Wanted;
 use quorate_protocol::api::range::Range;
 
 use quorate_protocol::api::collection::{Collection, Kind};
@@ -99,7 +100,7 @@ fn answer(held: &BTreeMap<Bytes, Siblings>, partitions: &[PartitionId], range: &
     let mut keys = held.keys().filter(is_wanted).peekable();
     while let Some(key) = keys.next() {
         let record = KeyRecord { eventual: held[key].clone(), ..KeyRecord::default() };
-        let goes_on = page.push(HeldKey::new(partition(key), key.clone(), record, true, 0), &mut fill, limit);
+        let goes_on = page.push(HeldKey::new(partition(key), key.clone(), record, Wanted::Values, 0), &mut fill, limit);
         if !goes_on && keys.peek().is_some() {
             page.cut();
             break;
@@ -290,7 +291,8 @@ fn a_collection_that_has_expired_at_one_replica_is_not_decided() {
     let set = Collection { kind: Kind::Set, words: vec!["a".into()] }.body().expiring(Some(100));
     let writer = Writer::new(Dot { actor: Actor::Node { node: NodeId(1), epoch: KeyEpoch(1) }, n: 1 }, Hlc(1), None);
     let record = KeyRecord { eventual: Siblings::empty().replaced(&set, writer), ..KeyRecord::default() };
-    let is_decided = |now_ms| HeldKey::new(PartitionId(0), "k".into(), record.clone(), true, now_ms).is_decided;
+    let is_decided =
+        |now_ms| HeldKey::new(PartitionId(0), "k".into(), record.clone(), Wanted::Values, now_ms).is_decided;
     assert_eq!((is_decided(99), is_decided(100)), (true, false));
 }
 
