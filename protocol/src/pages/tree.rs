@@ -2,7 +2,7 @@
 //!
 //! The first byte of a row's value is 1 if the row has a rank, and 0 otherwise.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
@@ -85,6 +85,8 @@ pub(crate) struct Tree<'a> {
     pub(super) pager: &'a Pager<'a>,
     /// The pages of the last lookup, from the root down.
     path: RefCell<Vec<Arc<Page>>>,
+    /// The index behind that of the last cell found. A comparison of two trees asks for one cell after the other.
+    next: Cell<usize>,
 }
 
 /// A read of the rows of some ranks.
@@ -99,7 +101,8 @@ struct RangeRead<'a> {
 impl<'a> Tree<'a> {
     /// Returns the tree with this number among `roots`. The tree is empty if no root has the number.
     pub(crate) fn of(roots: &'a [Root], number: u8, pager: &'a Pager<'a>) -> Self {
-        Self { number, root: roots.iter().find(|root| root.tree == number), pager, path: RefCell::default() }
+        let root = roots.iter().find(|root| root.tree == number);
+        Self { number, root, pager, path: RefCell::default(), next: Cell::default() }
     }
 
     pub(crate) fn summary(&self) -> Option<&'a Summary> {
@@ -116,7 +119,11 @@ impl<'a> Tree<'a> {
 
     /// Reads the value of the cell with this key at a level.
     fn cell<T>(&self, level: u8, key: &[u8], read: impl FnOnce(&[u8]) -> T) -> Option<T> {
-        let mut path = self.path.borrow_mut();
+        let (mut path, next) = (self.path.borrow_mut(), self.next.get());
+        if let Some(page) = path.last().filter(|it| it.level() == level && next < it.len() && it.key(next) == key) {
+            self.next.set(next + 1);
+            return Some(read(page.value(next)));
+        }
         let spans = |page: &Arc<Page>| page.level() >= level && page.key(0) <= key && key <= page.last_key();
         let kept = path.iter().rposition(spans).unwrap_or(0) + 1;
         path.truncate(kept);
@@ -126,7 +133,7 @@ impl<'a> Tree<'a> {
         loop {
             let page = path.last().filter(|page| page.level() >= level)?;
             if page.level() == level {
-                return page.find(key).map(|index| read(page.value(index)));
+                return page.find(key).inspect(|index| self.next.set(index + 1)).map(|index| read(page.value(index)));
             }
             let child = page.link(Some(page.seek(key)).filter(|index| *index < page.len())?).open(self.pager)?;
             path.push(child);

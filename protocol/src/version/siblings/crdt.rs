@@ -246,6 +246,11 @@ impl Places {
         self.0.iter().flat_map(|(place, items)| items.iter().map(move |(slot, item)| (place, slot, item)))
     }
 
+    /// Iterates over the items of one field.
+    fn at<'a>(&'a self, place: &'a Place) -> impl Iterator<Item = (&'a Place, &'a Slot, &'a Item)> {
+        self.0.get(place).into_iter().flat_map(move |items| items.iter().map(move |(slot, item)| (place, slot, item)))
+    }
+
     /// The entries of collections, or all other fields.
     pub(super) fn only(&self, entries: bool) -> Self {
         let kept = self.0.iter().filter(|(place, _)| place.kind().is_some() == entries);
@@ -299,8 +304,16 @@ impl Places {
     }
 
     pub(super) fn merge(&mut self, known: &Known, (other, known_there): (&Self, &Known)) {
-        let removed = self.not_in(other).filter(|(place, (dot, _), _)| known_there.covers(place, *dot));
-        let removed: Vec<_> = removed.map(|(place, slot, _)| (place.clone(), *slot)).collect();
+        let owned = |(place, slot, _): (&Place, &Slot, _)| (place.clone(), *slot);
+        let is_seen_there = |(place, (dot, _), _): &(&Place, &Slot, _)| known_there.covers(place, *dot);
+        // A command's delta has seen items only in the fields that the command has touched.
+        let removed: Vec<_> = if known.ahead.is_empty() && !known.seen.meets(&known_there.seen) {
+            let is_gone_there = |(place, slot, _): &(&Place, &Slot, _)| other.at(place).all(|it| it.1 != *slot);
+            let touched = known_there.ahead.keys().flat_map(|place| self.at(place));
+            touched.filter(is_gone_there).filter(is_seen_there).map(owned).collect()
+        } else {
+            self.not_in(other).filter(is_seen_there).map(owned).collect()
+        };
         for (place, removed) in removed {
             self.retain_at(&place, |slot, _| *slot != removed);
         }

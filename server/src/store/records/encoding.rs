@@ -85,7 +85,9 @@ struct StoredWithPaxos {
 /// The record's bytes.
 pub(crate) fn encode(record: &KeyRecord) -> Vec<u8> {
     let KeyRecord { own, eventual, paxos } = record;
-    let mut bytes = Vec::with_capacity(TYPICAL_BYTES + paxos.accepted.as_ref().map_or(0, |it| it.state.bytes()));
+    let state_bytes = paxos.accepted.as_ref().map_or(0, |it| it.state.bytes());
+    let entry_bytes = if eventual.is_plain() || eventual.is_paged() { 0 } else { eventual.collection_bytes() * 5 / 4 };
+    let mut bytes = Vec::with_capacity(TYPICAL_BYTES + state_bytes.max(entry_bytes));
     let encoded = if *paxos == PaxosRecord::default() {
         bytes.push(EVENTUAL);
         codec::encode(&Eventual { own, eventual }, bytes)
