@@ -38,14 +38,21 @@ impl Peer {
         const SHORTEST: Duration = MILLISECOND;
         const LONGEST: Duration = Duration::from_secs(10 * 60);
         let mut table = decoder.table("peer", "[peer]", subtable);
+        let connect_timeout = table.key("connect_timeout").within(SHORTEST, LONGEST).or(SECOND);
+        let heartbeat_interval = table.key("heartbeat_interval").within(SHORTEST, LONGEST).or(500 * MILLISECOND);
+        let heartbeat_timeout = table.key("heartbeat_timeout").within(SHORTEST, LONGEST).or(1500 * MILLISECOND);
+        let reconnect_min = table.key("reconnect_min").within(SHORTEST, LONGEST).or(50 * MILLISECOND);
+        let reconnect_max = table.key("reconnect_max").within(SHORTEST, LONGEST).or(2 * SECOND);
+        let queue_max = table.key("queue_max").within(1, 1_000_000).or(4096);
         let peer = Self {
-            connect_timeout: table.key("connect_timeout").within(SHORTEST, LONGEST).or(SECOND),
-            heartbeat_interval: table.key("heartbeat_interval").within(SHORTEST, LONGEST).or(500 * MILLISECOND),
-            heartbeat_timeout: table.key("heartbeat_timeout").within(SHORTEST, LONGEST).or(1500 * MILLISECOND),
-            reconnect_min: table.key("reconnect_min").within(SHORTEST, LONGEST).or(50 * MILLISECOND),
-            reconnect_max: table.key("reconnect_max").within(SHORTEST, LONGEST).or(2 * SECOND),
-            queue_max: table.key("queue_max").within(1, 1_000_000).or(4096),
-            batch_max: table.key("batch_max").within(1, 10_000).or(64),
+            connect_timeout,
+            heartbeat_interval,
+            heartbeat_timeout,
+            reconnect_min,
+            reconnect_max,
+            queue_max,
+            // The votes of 128 keys fit into one message. A configuration with a shorter queue must stay valid.
+            batch_max: table.key("batch_max").within(1, 10_000).or(if queue_max < 128 { 64 } else { 128 }),
             compare_every: table.key("compare_every").within(SECOND, 24 * HOUR).or(60 * SECOND),
         };
         table.finish();

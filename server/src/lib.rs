@@ -28,6 +28,7 @@ pub mod store;
 mod tests;
 mod trace;
 mod until;
+mod wakeups;
 pub mod wire;
 mod write_back;
 
@@ -42,3 +43,4 @@ pub use quorate_node::message::GatewayInbox;
 pub use quorate_node::service::{Draft, Newest};
 pub use running::Running;
 pub use server::{ServeError, ServeOptions, Surroundings, start};
+pub use wakeups::each_poll_together;

@@ -1,6 +1,7 @@
 //! The key-value service: RPCs of clients and operators.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -48,6 +49,7 @@ use crate::membership::layout;
 use crate::metrics::progress;
 use crate::node::Server;
 use crate::trace::Scope;
+use crate::wakeups::each_poll_together;
 
 /// How much of the description of a restore goes into the audit log.
 const RESTORED_CHARS_MAX: usize = 1_000;
@@ -371,8 +373,9 @@ async fn until_stopped<T>(server: &Server, watch: impl Future<Output = Result<T,
 async fn commit(server: &Arc<Server>, request: CommitRequest) -> Result<CommitReply, Failure> {
     let (checked, (sender, reply)) = (service::check_commit(&server.node, request)?, oneshot::channel());
     server.spawn(move |server| {
-        Scope::current()
-            .run(Box::pin(async move { service::commit(&server.node, checked, |it| drop(sender.send(it))).await }))
+        Scope::current().run(Box::pin(async move {
+            each_poll_together(pin!(service::commit(&server.node, checked, |it| drop(sender.send(it))))).await;
+        }))
     });
     reply.await.unwrap_or_else(|_| Err(coordinator::stopped()))
 }

@@ -2,6 +2,7 @@
 //!
 //! Mutations go on when the caller gives up: only the wait for their sync is aborted, never the store's commit.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -22,6 +23,7 @@ use super::calls::Work;
 use crate::membership::layout;
 use crate::node::Server;
 use crate::trace::Scope;
+use crate::wakeups::each_poll_together;
 use crate::wire::{Calls, Header, Peer, PeerRequest, PeerResponse, Pong, Replies};
 
 /// The peer service for the connection of one other node.
@@ -59,7 +61,7 @@ impl PeerService {
 impl Peer for PeerService {
     async fn replica(self, _: Context, Calls(calls): Calls, header: Header) -> Replies {
         let replies = match self.hear(&header).await {
-            Ok(()) => peer::replica(&self.server.node, &calls, false).await,
+            Ok(()) => each_poll_together(pin!(peer::replica(&self.server.node, &calls, false))).await,
             Err(refusal) => vec![ReplicaReply::Refused(refusal); calls.len()],
         };
         Replies { replies, header: layout::header(&self.server, header.epoch) }

@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::ReplyTo;
 use super::heartbeat::Signs;
 use crate::trace::{Scope, Span};
+use crate::wakeups::postpone;
 use crate::wire::{Header, IN_FLIGHT_MAX, PeerRequest, PeerResponse, ReplicaCall};
 
 /// Most messages with replica requests under way. Beyond, requests wait in the queue, whose end says `Overloaded`.
@@ -103,7 +104,9 @@ impl Lane {
             return if is_closed { request.reply.down() } else { request.reply.overloaded() };
         }
         queue.requests.push_back(request);
-        wake(queue);
+        if !queue.waker.as_ref().is_some_and(postpone) {
+            wake(queue);
+        }
     }
 
     pub(super) fn push(&self, job: Job) {

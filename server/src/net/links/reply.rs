@@ -10,6 +10,7 @@ use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 
 use crate::node::Server;
+use crate::wakeups::together;
 
 /// Answers one request of one operation, exactly once. Dropping it unanswered delivers `PeerDown`, so never drop it
 /// under the lock of the operation's shard.
@@ -40,7 +41,7 @@ impl ReplyTo {
     /// Passes on the answers of one message.
     pub(super) fn answer_all(server: &Server, from: NodeId, waiting: Vec<Self>, replies: Vec<ReplicaReply>) {
         let awaited = waiting.into_iter().zip(replies).filter_map(|(mut to, reply)| Some((to.asker.take()?.1, reply)));
-        coordinator::deliver_replies(&server.node, from, awaited);
+        together(|| coordinator::deliver_replies(&server.node, from, awaited));
     }
 
     /// Answers the request with `PeerDown`.

@@ -12,7 +12,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -37,6 +37,7 @@ use crate::store::records::pages::PageChange;
 use crate::store::repair::index::Pass;
 use crate::store::repair::{copy, rewrite, tombstones};
 use crate::store::{StoredPart, engine};
+use crate::wakeups::postpone;
 
 /// Memory that a queued write takes beside its key and value, roughly.
 const OVERHEAD_BYTES: usize = 128;
@@ -311,13 +312,25 @@ pub(crate) fn tell(waiters: Vec<Waiter>, verdict: Synced) {
 
 pub(crate) struct Queue {
     state: Mutex<State>,
-    work: Condvar,
+    work: Arc<Work>,
+    /// Signals `work`.
+    waker: Waker,
     /// Set soon after the queue begins to refuse writes. `push` checks the state itself.
     refusing: AtomicBool,
     pending_writes_max: usize,
     pending_bytes_max: usize,
     batch_writes_max: usize,
     batch_bytes_max: usize,
+}
+
+/// The signal for which the committing thread waits.
+#[derive(Default)]
+struct Work(Condvar);
+
+impl Wake for Work {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
 }
 
 struct State {
@@ -355,6 +368,7 @@ impl State {
 impl Queue {
     pub(crate) fn new(options: &StoreOptions) -> Self {
         let queue = quorate_node::replica::write_queue::Queue::new(options.rules);
+        let work = Arc::new(Work::default());
         Self {
             state: Mutex::new(State {
                 queue,
@@ -363,7 +377,8 @@ impl Queue {
                 idle: false,
                 has_held_back: false,
             }),
-            work: Condvar::new(),
+            waker: Arc::clone(&work).into(),
+            work,
             refusing: AtomicBool::new(false),
             pending_writes_max: options.pending_writes_max,
             pending_bytes_max: options.pending_bytes_max,
@@ -395,10 +410,11 @@ impl Queue {
             Durability::Synced => state.wait_for(seq),
             Durability::Buffered => Commit::durable(),
         };
-        let idle = std::mem::take(&mut state.idle);
+        let must_wake = state.idle && !postpone(&self.waker);
+        state.idle &= !must_wake;
         drop(state);
-        if idle {
-            self.work.notify_one();
+        if must_wake {
+            self.work.0.notify_one();
         }
         Ok((seq, commit))
     }
@@ -431,6 +447,12 @@ impl Queue {
         self.state.lock().pending
     }
 
+    /// Whether the committing thread sleeps.
+    #[cfg(test)]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.state.lock().idle
+    }
+
     /// Whether a process that stops now leaves nothing unwritten.
     pub(crate) fn is_written(&self) -> bool {
         self.state.lock().queue.is_written()
@@ -442,7 +464,7 @@ impl Queue {
         state.is_closed = true;
         self.refusing.store(true, Ordering::Relaxed);
         drop(state);
-        self.work.notify_one();
+        self.work.0.notify_one();
     }
 
     /// Waits for work, then until `gather_until` unless a whole batch is there, and takes all that is queued, up to a
@@ -454,8 +476,9 @@ impl Queue {
                 return None;
             }
             state.idle = true;
-            self.work.wait(&mut state);
+            self.work.0.wait(&mut state);
         }
+        state.idle = false;
         let is_whole = state.queue.len() >= self.batch_writes_max || state.pending.bytes >= self.batch_bytes_max;
         let gather = gather_until.saturating_duration_since(Instant::now());
         if !is_whole && !gather.is_zero() {
@@ -505,7 +528,7 @@ impl Queue {
     pub(crate) fn rest(&self, pause: Duration) -> bool {
         let mut state = self.state.lock();
         if !state.is_closed {
-            self.work.wait_for(&mut state, pause);
+            self.work.0.wait_for(&mut state, pause);
         }
         !state.is_closed
     }

@@ -4,6 +4,7 @@ use std::thread;
 
 use super::*;
 use crate::store::Pending;
+use crate::wakeups::together;
 
 #[test]
 fn waiting_writers_share_syncs() {
@@ -16,6 +17,25 @@ fn waiting_writers_share_syncs() {
     let counters = store.counters();
     assert_eq!((counters.writes, counters.fsyncs), (500, 1));
     assert!((0..500).all(|index| durable_count(&store, &format!("k{index}")) == 1));
+}
+
+#[test]
+fn writes_that_are_queued_together_share_a_sync() {
+    let place = TestStore::new();
+    let store = stalled(&place, &small());
+    store.begin().expect("a thread can be started");
+    while !store.shared.queue.is_idle() {
+        thread::yield_now();
+    }
+    let queue = |name| {
+        let (_, commit) = queue_bump(&store, name).expect("the store takes writes");
+        assert!(store.shared.queue.is_idle(), "the committing thread was woken");
+        commit
+    };
+    let commits = together(|| ["a", "b", "c"].map(queue));
+    commits.into_iter().for_each(|commit| commit.wait().expect("the disk has space"));
+    let counters = store.counters();
+    assert_eq!((counters.writes, counters.fsyncs), (3, 1));
 }
 
 #[test]

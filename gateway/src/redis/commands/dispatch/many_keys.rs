@@ -7,6 +7,7 @@
 //! writes are blind, and its reads keep only their replies.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use quorate_protocol::api::validate::check_key;
 use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
 use quorate_protocol::paxos::Token;
 use quorate_protocol::transaction::bulk::Bulk;
+use quorate_server::each_poll_together;
 use tokio::sync::SetOnce;
 
 use super::one_key::{OnKeys, Shape};
@@ -132,8 +134,8 @@ impl Caller {
         }
         let run = |index: usize| self.run_one(command, parts[index]);
         if command.method.writes() && parts.len() > 1 {
-            let existed =
-                write_each(iter(0..parts.len()).map(|index| run(index).map(|done| done.answer)).boxed()).await?;
+            let writes = iter(0..parts.len()).map(|index| run(index).map(|done| done.answer)).boxed();
+            let existed = each_poll_together(pin!(write_each(writes))).await?;
             return Ok(if command.shape == Shape::Pairs { OK } else { Reply::count(existed) });
         }
         let mut answers = iter(0..parts.len()).map(run).buffered(AT_ONCE_MAX);
