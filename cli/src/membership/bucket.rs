@@ -95,7 +95,7 @@ struct Wanted {
     /// the bucket default.
     #[arg(long, value_name = "COUNT", value_parser = replicas)]
     replicas: Option<Replicas>,
-    /// Which writes it takes: all, or linearizable ones only, which then need one round trip.
+    /// Which writes the bucket takes: all, or linearizable ones only.
     #[arg(long, value_name = "MODE")]
     write_mode: Option<WriteMode>,
     /// The level of requests that name none. With `local_quorum`, a client without a region gets `each_quorum`.
