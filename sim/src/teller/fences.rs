@@ -21,8 +21,8 @@ use crate::message::Key;
 /// The key whose versions are the fencing tokens: whoever changes that key has taken the lock.
 pub(super) const LOCK: Key = Key(0);
 
-/// The expiry time for increments that set one: long after the run.
-const COUNTS_EXPIRE_MS: u64 = WALL_BEGIN_MS + 86_400_000;
+/// The expiry time for increments that set one: a year after the run, which no jumps of a clock reach.
+const COUNTS_EXPIRE_MS: u64 = WALL_BEGIN_MS + 365 * 86_400_000;
 
 /// One operation's write to one key, with a fencing token.
 #[derive(Debug)]
