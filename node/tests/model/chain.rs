@@ -9,6 +9,7 @@ use quorate_protocol::paxos::Ballot;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use crate::coordinator::Move;
+use crate::history::Do;
 use crate::ledger::Rule;
 use crate::scenario::{Cue, Scenario};
 use crate::shared::Shared;
@@ -104,17 +105,19 @@ impl Chain {
 
     fn after(&self, world: &World, cue: Cue) -> World {
         if let Cue::Done(at) = cue {
-            let (client, _) = self.scenario.operations().nth(at).expect("an operation of the scenario");
+            let (client, what) = self.scenario.operations().nth(at).expect("an operation of the scenario");
             let (begun, node) = (self.after(world, Cue::Begin(at)), self.scenario.node_of(client));
+            // A vote changes no version, so the proposer sends no `Learn`.
+            let learners = self.scenario.homes.iter().filter(|_| !matches!(what, Do::Vote(_)));
+            let learns = learners.map(|to| Cue::Learn(node, *to));
             if self.scenario.offers {
                 let peers = self.scenario.homes.iter().filter(|to| **to != node).map(|to| Cue::Offer(node, *to));
-                let learns = self.scenario.homes.iter().map(|to| Cue::Learn(node, *to));
                 let cues = [Cue::Prepare(node, node)].into_iter().chain(peers).chain([Cue::Accept(node, node)]);
                 return cues.chain(learns).fold(begun, |world, cue| self.after(&world, cue));
             }
-            let phases = [Cue::Prepare as fn(usize, usize) -> Cue, Cue::Accept, Cue::Learn];
+            let phases = [Cue::Prepare as fn(usize, usize) -> Cue, Cue::Accept];
             let cues = phases.into_iter().flat_map(|phase| self.scenario.homes.iter().map(move |to| phase(node, *to)));
-            return cues.fold(begun, |world, cue| self.after(&world, cue));
+            return cues.chain(learns).fold(begun, |world, cue| self.after(&world, cue));
         }
         let step = self.cued(world, cue);
         self.next_state(world, step).unwrap_or_else(|| panic!("{cue:?} changes nothing"))

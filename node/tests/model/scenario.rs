@@ -83,7 +83,7 @@ pub(crate) enum Cue {
     Offer(usize, usize),
     /// The news that the first node's proposer has had a state chosen arrives at the second node.
     Learn(usize, usize),
-    /// The operation begins. All nodes take part in its round, and learn what was chosen.
+    /// The operation begins. All nodes take part in its round, and learn what was chosen, unless that is a vote.
     Done(usize),
     /// What an operation has sent without a proposer arrives at that node, and is answered.
     Ask(usize, usize),
