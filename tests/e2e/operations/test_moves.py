@@ -84,8 +84,8 @@ def test_dbsize_reads_all_keys_only_of_a_small_bucket(tmp_path):
 
 def test_dbsize_is_exact_after_most_keys_have_expired(tmp_path):
     with few_partitions(tmp_path) as nodes, contextlib.closing(nodes.redis()) as redis:
-        rows = "".join(f"short:{key}\t1\n" for key in range(10_100))
-        nodes.run("load", "-", "--format=tsv", "--ttl=2s", stdin=rows)
+        for key in range(10_100):
+            assert redis("SET", f"short:{key}", "1", "PX", "2000") == "OK"
         load(nodes, range(7))
         eventually(lambda: redis("KEYS", "short:*") == [])
         assert redis("DBSIZE") == 7
