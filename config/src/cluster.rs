@@ -22,8 +22,8 @@ pub struct Cluster {
     /// can connect can pass for a node that has not been met yet, or shut a known one out. Choose 16 or more random
     /// characters, the same on every node.
     pub secret: Option<Secret>,
-    /// `cluster.epoch`: how often the cluster's data has been moved to new data directories, this time included.
-    /// Fencing tokens begin with it, so those of a later epoch are above all earlier ones.
+    /// `cluster.epoch`: the ring epoch with which the cluster begins. Fencing tokens begin with the ring epoch, so
+    /// those of a later epoch are above all earlier ones.
     pub epoch: u16,
     /// `cluster.partitions`: into how many partitions the keys are divided; a power of two, at most 16384. Choose so
     /// many that each node of the largest size the cluster will grow to holds 32 copies or more (partitions times

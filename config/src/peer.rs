@@ -51,8 +51,8 @@ impl Peer {
             reconnect_min,
             reconnect_max,
             queue_max,
-            // The votes of 128 keys fit into one message. A configuration with a shorter queue must stay valid.
-            batch_max: table.key("batch_max").within(1, 10_000).or(if queue_max < 128 { 64 } else { 128 }),
+            // The votes of 128 keys fit into one message.
+            batch_max: table.key("batch_max").within(1, 10_000).or(queue_max.min(128)),
             compare_every: table.key("compare_every").within(SECOND, 24 * HOUR).or(60 * SECOND),
         };
         table.finish();

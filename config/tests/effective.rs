@@ -91,7 +91,7 @@ fn every_line_says_who_decided_it() {
     reconnect_min = "50ms"        # default
     reconnect_max = "2s"          # default
     queue_max = 100               # environment variable QUORATE__PEER__QUEUE_MAX
-    batch_max = 64                # default
+    batch_max = 100               # default
     compare_every = "1m"          # default
 
     [coordination]

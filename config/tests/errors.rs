@@ -215,7 +215,7 @@ fn partitions_are_a_power_of_two() {
 #[test]
 fn orders_are_kept() {
     let more = "[peer]\nheartbeat_interval = \"2s\"\nreconnect_min = \"5s\"\nreconnect_max = \"1s\"\nqueue_max = \
-        10\n[store]\ncommit_queue_max = 10\n\
+        10\nbatch_max = 64\n[store]\ncommit_queue_max = 10\n\
                 [hints]\nreplay_batch = 100\nper_peer_max = 10\nreplay_backoff_max \
         = \"5ms\"\n[coordination]\ndeadline_max = \"20ms\"\n";
     insta::assert_snapshot!(errors_with(more), @r#"
@@ -223,17 +223,17 @@ fn orders_are_kept() {
       lower peer.heartbeat_interval or raise peer.heartbeat_timeout
     q.toml:18:17: peer.reconnect_min ("5s") must be at most peer.reconnect_max ("1s")
       lower peer.reconnect_min or raise peer.reconnect_max
-    q.toml:19:13: peer.batch_max (64) must be at most peer.queue_max (10)
+    q.toml:20:13: peer.batch_max (64) must be at most peer.queue_max (10)
       lower peer.batch_max or raise peer.queue_max
-    q.toml:21:20: store.commit_batch_max (1024) must be at most store.commit_queue_max (10)
+    q.toml:22:20: store.commit_batch_max (1024) must be at most store.commit_queue_max (10)
       lower store.commit_batch_max or raise store.commit_queue_max
-    q.toml:24:16: hints.replay_batch (100) must be at most hints.per_peer_max (10)
+    q.toml:25:16: hints.replay_batch (100) must be at most hints.per_peer_max (10)
       lower hints.replay_batch or raise hints.per_peer_max
-    q.toml:25:22: hints.replay_backoff_min ("100ms") must be at most hints.replay_backoff_max ("5ms")
+    q.toml:26:22: hints.replay_backoff_min ("100ms") must be at most hints.replay_backoff_max ("5ms")
       lower hints.replay_backoff_min or raise hints.replay_backoff_max
-    q.toml:27:16: coordination.hedge_after ("30ms") must be less than coordination.deadline_max ("20ms")
+    q.toml:28:16: coordination.hedge_after ("30ms") must be less than coordination.deadline_max ("20ms")
       lower coordination.hedge_after or raise coordination.deadline_max
-    q.toml:27:16: coordination.hint_after ("1s") must be less than coordination.deadline_max ("20ms")
+    q.toml:28:16: coordination.hint_after ("1s") must be less than coordination.deadline_max ("20ms")
       lower coordination.hint_after or raise coordination.deadline_max
     "#);
     assert!(read(GOOD, &[], &["peer.heartbeat_timeout=500ms"]).is_err(), "equal is not above");

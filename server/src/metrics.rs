@@ -92,7 +92,7 @@ pub(crate) struct Metrics {
     pub(crate) lin_contention: Counter,
     /// Rounds that absorbed eventual versions into a Paxos register.
     pub(crate) lin_absorptions: Counter,
-    /// Rounds of one round trip.
+    /// Rounds at a prepared ballot, which need no first phase.
     pub(crate) lin_sticky: Counter,
     /// Keys that were left undecided and finished here.
     pub(crate) lin_finished: Counter,
@@ -344,7 +344,7 @@ impl Metrics {
         );
         r.register("lin_contention", "Rounds beaten by a proposer on another node", self.lin_contention.clone());
         r.register("lin_absorptions", "Rounds that took eventual versions into a chain", self.lin_absorptions.clone());
-        r.register("lin_sticky_rounds", "Rounds that took one round trip", self.lin_sticky.clone());
+        r.register("lin_sticky_rounds", "Rounds at a prepared ballot", self.lin_sticky.clone());
         r.register(
             "lin_undecided",
             "Keys with an accepted state that is not known to be chosen, or that a transaction holds",

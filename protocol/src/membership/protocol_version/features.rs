@@ -97,9 +97,9 @@ features! {
         /// Whether a vote has the key names of its transaction packed.
         has_packed_names,
         /// Whether tokens can expire.
-        has_expiring_tokens,
+        has_expiring_tokens else "Tokens cannot expire.",
         /// Whether the cluster replaces dead nodes by itself.
-        has_self_healing,
+        has_self_healing else "The cluster replaces no dead node by itself.",
         /// Whether nodes report their links, views and diagnostics, and so find out who is impaired.
         has_node_reports,
         /// Whether a restore is written to the audit log.
