@@ -37,6 +37,7 @@
 //! - *From then on*: promise nothing below that, for any key, and tell proposers which operations may be forgotten.
 //! - *Upon a state of a purged register*: do not store it. Its final state is an exception if the key was written
 //!   again: replicas that have not purged then keep their records, and all must hold the same.
+//! - *Upon a purged tombstone, in a register that has no version*: store the tombstone, for the same reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -199,18 +200,27 @@ impl Purged {
         } else if self.has_all(versions.context()) {
             Some(Siblings::empty())
         } else {
-            let paged = versions.paged_values_in(|actor| {
-                let (part, bit) = PartId::of(actor);
-                self.epochs
-                    .get(&part)
-                    .into_iter()
-                    .flatten()
-                    .filter(move |(_, it)| it.contains(bit))
-                    .map(|(span, _)| *span)
-            });
-            let has_purged = !paged.is_empty() || self.has_value_of(versions);
-            has_purged.then(|| versions.without_values_of(|dot| self.covers(dot), &paged))
+            self.without_values(versions)
         }
+    }
+
+    /// Incoming versions without the purged values, but with their whole context. None if there is nothing to remove.
+    #[must_use]
+    pub fn without_values(&self, versions: &Siblings) -> Option<Siblings> {
+        let paged = versions.paged_values_in(|actor| {
+            let (part, bit) = PartId::of(actor);
+            self.epochs.get(&part).into_iter().flatten().filter(move |(_, it)| it.contains(bit)).map(|(span, _)| *span)
+        });
+        let has_purged = !paged.is_empty() || self.has_value_of(versions);
+        has_purged.then(|| versions.without_values_of(|dot| self.covers(dot), &paged))
+    }
+
+    /// Whether a record must take even a context of which all dots are purged. A register without a version, such as
+    /// one that has only settled an operation, keeps the other replicas from purging that context.
+    #[must_use]
+    pub fn takes_purged_context(&self, record: &KeyRecord) -> bool {
+        let goes_on = record.paxos.accepted.as_ref().is_some_and(|last| !last.state.is_initial());
+        goes_on && (record.eventual.is_empty() || self.has_all(record.eventual.context()))
     }
 
     /// Notes the key epochs of keys that all replicas have seen deleted. Returns the parts that the caller must store

@@ -258,7 +258,7 @@ impl Records {
                 .latest(store, key)
                 .map(|mut it| Served::now(apply(&mut it, &terms.partition, request, terms.options, notes))),
             ReplicaRequest::Replicate { strict, delta } => {
-                let left = if checks_purged { store.purged().left_of(delta) } else { None };
+                let left = if checks_purged { self.without_purged(store, key, delta) } else { None };
                 let left = left.map(|delta| ReplicaRequest::Replicate { strict: *strict, delta });
                 self.apply_request(store, key, left.as_ref().unwrap_or(request), terms, Keeping::OnDisk, notes)
             }
@@ -284,6 +284,20 @@ impl Records {
             served.after = None;
         }
         served
+    }
+
+    /// The part of a delta that a key's record takes. None if the record takes the whole delta.
+    fn without_purged<S: RecordStore>(
+        &mut self,
+        store: &mut S,
+        key: &StorageKey,
+        delta: &Siblings,
+    ) -> Option<Siblings> {
+        let left = store.purged().left_of(delta)?;
+        if left.is_empty() && self.latest(store, key).is_ok_and(|record| store.purged().takes_purged_context(&record)) {
+            return store.purged().without_values(delta);
+        }
+        Some(left)
     }
 
     /// Whether a state that was chosen at `ballot` belongs to a key that was purged since.

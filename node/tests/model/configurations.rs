@@ -405,7 +405,7 @@ fn m12_a_sending_from_before_the_end_then_a_read() {
 #[test]
 fn m12_an_eventual_put_from_before_the_end_and_one_after_it_then_a_read() {
     let scenario = purges(&[&[EventualPut(10), Delete, End, EventualPut(20), Get]], AFTER_AN_END_AND_AN_EVENTUAL_PUT);
-    holds(&scenario, 3_911, &[Mark::KeyPurged, Mark::Absorbed]);
+    holds(&scenario, 4_523, &[Mark::KeyPurged, Mark::Absorbed]);
 }
 
 #[test]
