@@ -6,6 +6,7 @@ use std::thread;
 
 use quorate_protocol::Defect;
 use quorate_sim::campaign::{Campaign, OF_FEEDS, OF_PAGES};
+use quorate_sim::fault::FaultKind;
 use quorate_sim::options::{Limits, Options, Traffic};
 use quorate_sim::run::{Report, simulate};
 use quorate_sim::shrink::shrink;
@@ -274,6 +275,14 @@ fn no_seed_that_ever_failed_breaks_a_promise() {
         let report = simulate(&Options::draw(seed.parse().expect("a number"), limits), false);
         assert!(report.violations.is_empty(), "{line}: {}", report.violations[0]);
     }
+}
+
+/// In this run a node leaves, and joins again at a wrong address before its peers miss its old process.
+#[test]
+fn no_keys_move_to_a_node_for_the_answers_of_its_earlier_process() {
+    let limits = Limits { traffic: Some(Traffic::Lock), without: [FaultKind::ClockJump].into(), ..Limits::default() };
+    let report = simulate(&Options::draw(886_560_154_165, limits), false);
+    assert!(report.violations.is_empty(), "{}", report.violations[0]);
 }
 
 #[test]

@@ -138,6 +138,11 @@ impl FailureDetector {
         self.answering.is_some()
     }
 
+    /// The process of the peer that answers, if one does.
+    pub(crate) fn answering(&self) -> Option<IncarnationId> {
+        self.answering
+    }
+
     /// Whether the peer takes new requests.
     #[must_use]
     pub fn is_up(&self) -> bool {

@@ -5,11 +5,15 @@
 //!
 //! **Rules.**
 //! - *Before a move begins*: ask each replica that is up which members it reaches over connections that it has dialled.
+//! - The answers of an earlier process do not count. A node that has left may join again before its old process is seen
+//!   to be down, and at an address that no longer leads to the node.
 //! - A node is *reached* if some replica other than itself answers, and all those that answer reach it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
+use quorate_protocol::membership::generation::Generation;
+use quorate_protocol::membership::incarnation::Sighting;
 use quorate_protocol::membership::layout::Layout;
 use quorate_ring::NodeId;
 
@@ -19,7 +23,15 @@ use crate::{Env, Node};
 
 /// The answer to [`TaskRequest::Reached`].
 pub(crate) fn reached_by(node: &Node<impl Env>) -> Vec<NodeId> {
-    node.peer_ids().into_iter().filter(|peer| node.is_up(*peer)).collect()
+    node.peer_ids().into_iter().filter(|peer| node.is_up(*peer) && !is_answered_by_predecessor(node, *peer)).collect()
+}
+
+/// Whether the last answers of a peer came from a process that has a successor, or from an earlier generation.
+fn is_answered_by_predecessor(node: &Node<impl Env>, peer: NodeId) -> bool {
+    let answering = node.peers.get(peer).and_then(|peer| peer.detector().answering());
+    node.storage.peers.sighting(peer).is_some_and(|Sighting { run, position }| {
+        answering != Some(run) || Generation::of_position(position) < node.layout().generation(peer)
+    })
 }
 
 /// Returns the members that the replicas can reach.
