@@ -173,7 +173,7 @@ fn steps<'a>(all: &'a [Applied<'a>]) -> BTreeMap<Place, Vec<Step<'a>>> {
 
 /// Returns the values that an observer who knows of these steps may show in a field.
 fn allowed(steps: &[Step<'_>], knows: &[bool]) -> Vec<Option<i64>> {
-    let (mut puts, mut counted, mut is_there) = (Vec::<(_, _, i64)>::new(), None, false);
+    let (mut puts, mut is_there) = (Vec::<(_, _, i64)>::new(), false);
     for step in steps.iter().zip(knows).filter_map(|(step, knows)| knows.then_some(step)) {
         let is_replaced = step.replaced_by.iter().filter(|(by, _)| knows[*by]).map(|(_, is_sure)| *is_sure).max();
         match step.effect {
@@ -184,15 +184,33 @@ fn allowed(steps: &[Step<'_>], knows: &[bool]) -> Vec<Option<i64>> {
                 let is_twice = matches!(step.applied.asked.does, Does::Write(_)) && puts.iter().any(|it| it.2 == value);
                 puts.push((step.applied.hlc.filter(|_| !is_twice && is_replaced.is_none()), step.applied.dot, value));
             }
-            Effect::Adds(by) => *counted.get_or_insert(0) += by,
-            Effect::Removes => {}
+            Effect::Adds(_) | Effect::Removes => {}
         }
     }
     if puts.iter().all(|(hlc, ..)| hlc.is_some()) {
         puts = Vec::from_iter(puts.into_iter().max());
     }
-    let sums = puts.into_iter().map(|(.., value)| Some(value + counted.unwrap_or(0)));
-    sums.chain((!is_there).then_some(counted)).collect()
+    let shown_with = |counted: Option<i64>| {
+        let sums = puts.iter().map(move |(.., value)| Some(value + counted.unwrap_or(0)));
+        sums.chain((!is_there).then_some(counted))
+    };
+    allowed_counts(steps, knows).into_iter().flat_map(shown_with).collect()
+}
+
+/// Returns the sums of the counts that such an observer may still hold; `None` stands for no count. An operation that
+/// only may have replaced counts has replaced all of them or none.
+fn allowed_counts(steps: &[Step<'_>], knows: &[bool]) -> BTreeSet<Option<i64>> {
+    let known = || (0..steps.len()).filter(|at| knows[*at]);
+    let added = |at: usize| if let Effect::Adds(by) = steps[at].effect { Some(by) } else { None };
+    let is_replaced = |at: usize| steps[at].replaced_by.iter().any(|(by, is_sure)| knows[*by] && *is_sure);
+    let counts = Vec::from_iter(known().filter(|at| added(*at).is_some() && !is_replaced(*at)));
+    let mut remainders = BTreeSet::from([counts]);
+    for by in known() {
+        let is_spared = |at: &usize| !steps[*at].replaced_by.contains(&(by, false));
+        let smaller = Vec::from_iter(remainders.iter().map(|it| it.iter().copied().filter(is_spared).collect()));
+        remainders.extend(smaller);
+    }
+    remainders.into_iter().map(|it| it.into_iter().filter_map(added).reduce(|sum, by| sum + by)).collect()
 }
 
 /// Finds a miscounted retry. A retry that finds its entries as an earlier attempt left them must answer as that attempt
