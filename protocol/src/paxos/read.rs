@@ -16,7 +16,7 @@
 //! - *Upon a slow replica*: ask a further one. Once all were asked, repeat what is unanswered, with backoff. Do not ask
 //!   again for a state that has arrived.
 //! - *Upon a rejected repair*: a proposer is active. Wait a little and begin again; after two such tries fall back to a
-//!   round.
+//!   round. Fall back too if only a slow replica could complete the repair, since a round does without that replica.
 //! - *Upon an answer*: tell the replicas that do not know it yet that `m` is chosen.
 //!
 //! **Invariant.** The reader compares a replica's eventual versions with `S`, never with that replica's accepted state,
@@ -211,8 +211,12 @@ impl LinearizableRead {
         }
     }
 
-    /// Asks one more replica, because a replica is slow.
+    /// Asks one more replica, because a replica is slow. After a rejected repair, falls back to a round.
     fn hedge(&mut self, now: Tick, out: &mut Out) {
+        if self.repair.as_ref().is_some_and(|repair| repair.beaten && !repair.over) {
+            // A round needs no silent replica: the one that has rejected takes a higher ballot.
+            return self.finish(Found::Round, out);
+        }
         let next = self.unasked().next();
         if let Some(node) = next {
             out.sometimes(Mark::Hedged);
@@ -236,10 +240,6 @@ impl LinearizableRead {
     fn resend(&mut self, now: Tick, out: &mut Out) {
         self.resends += 1;
         if let Some(repair) = self.repair.as_ref().filter(|repair| !repair.over) {
-            if repair.beaten && self.resends > 1 {
-                // A round needs no silent replica: the one that has rejected takes a higher ballot.
-                return self.finish(Found::Round, out);
-            }
             let open: Vec<NodeId> = repair.holders.open().collect();
             let accept = self.accept_message(repair);
             open.into_iter().for_each(|node| self.send(node, accept.clone(), out));
@@ -390,7 +390,10 @@ impl LinearizableRead {
     fn rejected(&mut self, now: Tick, from: NodeId, ballot: Ballot, out: &mut Out) {
         if let Some(repair) = self.repair.as_mut().filter(|repair| repair.chosen.ballot == ballot) {
             repair.holders.no(from);
-            repair.beaten = true;
+            let is_first = !std::mem::replace(&mut repair.beaten, true);
+            if is_first && repair.holders.progress() == Progress::Pending {
+                self.set_timer(Timer::Hedge, now.after(self.plan.hedge_after_micros), out);
+            }
             self.reports.answered(from, now);
             self.conclude(now, out);
         }

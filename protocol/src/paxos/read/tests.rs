@@ -91,6 +91,37 @@ fn a_read_whose_repair_is_rejected_gives_way_to_a_round() {
     assert!(cluster.marks.contains(&Mark::ChainReadContended));
 }
 
+/// n2 rejects the repair, and n3 never answers. The read has asked n3 before, so no hedge is left from its start.
+#[test]
+fn a_read_whose_repair_is_rejected_does_not_wait_for_a_silent_replica() {
+    let mut cluster = Cluster::new();
+    cluster.run(1, put(1, 1, "old")).expect("a majority");
+    let half = accept_at(&mut cluster, 1, "new");
+    let higher = cluster.draw(NodeId(3), half.ballot);
+    cluster.record(2).paxos.prepare(higher.ballot, Ballot::ZERO).expect("higher");
+    let (mut reader, mut out) = (cluster.reader(1, Options::default()), Outbox::default());
+    let hedge_after = reader.plan.hedge_after_micros;
+    let mut now = Tick(0).after(hedge_after);
+    reader.step(Tick(0), Input::Start, &mut out);
+    reader.step(now, Input::Timer(Timer::Hedge), &mut out);
+    let (mut timers, rejected_at) = (Vec::new(), now);
+    let found = loop {
+        match out.pop() {
+            Some(Effect::Send { to, request }) if to != NodeId(3) => {
+                reader.step(now, cluster.ask(to, &request), &mut out);
+            }
+            Some(Effect::SetTimer { timer, at }) if at > now => timers.push((at, timer)),
+            Some(Effect::Finish(found)) => break found,
+            Some(_) => {}
+            None => {
+                let timer = Cluster::next_timer(&mut timers, &mut now);
+                reader.step(now, timer, &mut out);
+            }
+        }
+    };
+    assert_eq!((found, now), (Ok(Found::Round), rejected_at.after(hedge_after)));
+}
+
 #[test]
 fn one_replica_that_knows_it_is_chosen_is_enough() {
     let mut cluster = Cluster::new();
