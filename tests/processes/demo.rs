@@ -11,7 +11,7 @@ use tokio::process::Child;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use crate::support::cli::{Ran, finish, quorate, run};
+use crate::support::cli::{Ran, finish, quorate, quorate_with_sighup, run};
 use crate::support::server::Server;
 use crate::support::terminal::Terminal;
 use crate::support::wait::{PATIENCE, eventually, seen};
@@ -78,7 +78,7 @@ impl TempRoot {
 
     /// Starts a demo that only holds a cluster, and returns it with a seed of the cluster.
     async fn hold(&self) -> (Child, String) {
-        let mut command = quorate(&["demo", "--hold"]);
+        let mut command = quorate_with_sighup(&["demo", "--hold"]);
         command.env("TMPDIR", self.path()).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut demo = command.spawn().expect("the binary starts");
         let mut lines = BufReader::new(demo.stdout.take().expect("stdout is piped")).lines();

@@ -32,7 +32,16 @@ pub(crate) struct Ran {
 /// The binary with these arguments, without what the environment of this process would tell it. It does not outlive the
 /// test.
 pub(crate) fn quorate(arguments: &[&str]) -> Command {
-    let mut command = Command::new(BINARY);
+    isolated(BINARY, arguments)
+}
+
+/// Like [`quorate`], but SIGHUP reaches the binary even if the tests run under `nohup`.
+pub(crate) fn quorate_with_sighup(arguments: &[&str]) -> Command {
+    isolated("env", &[&["--default-signal=HUP", BINARY], arguments].concat())
+}
+
+fn isolated(program: &str, arguments: &[&str]) -> Command {
+    let mut command = Command::new(program);
     let ours = |name: &str| name.starts_with("QUORATE") || name == "RUST_LOG";
     for (name, _) in std::env::vars_os().filter(|(name, _)| ours(&name.to_string_lossy())) {
         command.env_remove(name);
