@@ -9,9 +9,9 @@ pub use quorate_protocol::admission::quota::{Payer, Quota, Rates, Usage};
 pub use quorate_protocol::admission::users::{AccessChange, AccessRefusal, Digest, Grant, User, UserName};
 pub use quorate_protocol::api::message::NotChanged;
 pub use quorate_protocol::membership::layout::{
-    BucketRefusal, BucketSpec, Buckets, Clear, ClearRefusal, FeedChange, Group, Layout, LayoutChange, LayoutRefusal,
-    MemberChange, MemberRefusal, Membership, Rebuild, RebuildRefusal, RegionChange, RegionRefusal, Regions, Site,
-    UpgradeBlocker,
+    BucketRefusal, BucketSpec, Buckets, Clear, ClearRefusal, Contact, DiskState, FeedChange, Group, Layout,
+    LayoutChange, LayoutRefusal, MemberChange, MemberRefusal, Membership, Rebuild, RebuildRefusal, RegionChange,
+    RegionRefusal, Regions, Site, UpgradeBlocker, View,
 };
 pub use quorate_protocol::membership::protocol_version::Versions;
 pub use quorate_ring::{Copies, Headroom, Member, Partitions, Ring, RingSpec, Weight, Zone};

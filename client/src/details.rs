@@ -12,7 +12,7 @@ pub use quorate_protocol::replica::record::WriteMode;
 pub use quorate_protocol::version::hlc::Hlc;
 pub use quorate_protocol::version::siblings::Typed;
 pub use quorate_protocol::{Access, Actor, BootId, BucketId, BucketName, InvalidLevel, KeyEpoch, SealedContext};
-pub use quorate_ring::{PlacementError, RingEpoch};
+pub use quorate_ring::{PlacementError, RingEpoch, ZoneError};
 pub use quorate_rpc::codec::CodecError;
 pub use quorate_rpc::hello::{HelloError, HelloRefusal};
 pub use quorate_rpc::login::LoginRefusal;
