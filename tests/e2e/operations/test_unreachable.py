@@ -75,10 +75,13 @@ def test_a_new_bucket_begins_on_the_nodes_that_are_reached(tmp_path):
 def test_a_removal_that_is_undone_does_not_report_success(tmp_path):
     with Nodes(tmp_path, tls=False, started=False) as nodes, ThreadPoolExecutor() as pool:
         for node in 1, 2, 3:
-            # So many partitions keep moving until the abort comes.
-            nodes.start(node, "--init", "--set", "cluster.replicas=2", "--set", "cluster.partitions=2048")
+            nodes.start(node, "--init", "--set", "cluster.replicas=2")
         nodes.until_ready()
+        # At this rate the removal takes about half a minute, so the abort comes in time.
+        nodes.run("load", "-", stdin="".join(f"key{number}\t{'v' * 10_000}\n" for number in range(2000)))
+        nodes.run("node", "rate", "256KiB")
         removal = pool.submit(nodes.run, "node", "remove", "n3", "--yes", code=1)
         eventually(lambda: "leaves" in nodes.run("node", "list"))
         eventually(lambda: "ask again" not in nodes.run("node", "abort", "--yes", code=None))
+        nodes.run("node", "rate", "0")
         assert "n3 keeps its keys" in removal.result()
