@@ -77,11 +77,11 @@ def test_a_removal_that_is_undone_does_not_report_success(tmp_path):
         for node in 1, 2, 3:
             nodes.start(node, "--init", "--set", "cluster.replicas=2")
         nodes.until_ready()
-        # At this rate the removal takes about half a minute, so the abort comes in time.
+        # At this rate the removal takes over a minute, so the abort comes in time.
         nodes.run("load", "-", stdin="".join(f"key{number}\t{'v' * 10_000}\n" for number in range(2000)))
-        nodes.run("node", "rate", "256KiB")
+        nodes.run("node", "rate", "64KiB")
         removal = pool.submit(nodes.run, "node", "remove", "n3", "--yes", code=1)
         eventually(lambda: "leaves" in nodes.run("node", "list"))
-        eventually(lambda: "ask again" not in nodes.run("node", "abort", "--yes", code=None))
+        eventually(lambda: "ask again" not in nodes.run("node", "abort", "--yes", "--no-wait", code=None))
         nodes.run("node", "rate", "0")
         assert "n3 keeps its keys" in removal.result()
