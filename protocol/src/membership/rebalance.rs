@@ -24,6 +24,9 @@
 //! - *Upon an added replica that is down, and is to hold nothing any more*: abort the move too, or it would never end.
 //! - *Upon a majority of the replicas having pulled everything from a former one, with no move under way*: that one has
 //!   left, and may drop its copy.
+//! - *Upon a group that belongs at a former replica again*: that replica may leave after half of the replicas have
+//!   pulled, if the other half is down and is to hold nothing any more. A former replica must leave before it returns,
+//!   so a group of two copies could otherwise never replace its dead replica.
 //! - *Upon a leaving member holding no hint, and nothing that others lack*: it asks to be forgotten. No other node can
 //!   know that. A hint that it keeps after it has heard that it leaves does not count for a write at `any`.
 //! - *Upon a layout that makes a node a replica again*: it wipes its old copy before it acts by that layout. The others
@@ -221,6 +224,9 @@ impl Rebalancer {
     ) -> Option<Layout> {
         let is_lost = |node| layout.members().get(&node).is_some_and(|site| site.membership == Membership::Lost);
         let is_up = |node| is_up(node) && !is_lost(node);
+        let is_down_and_going = |node| {
+            !is_up(node) && [Membership::Drained, Membership::Leaves].iter().any(|it| layout.has_membership(node, *it))
+        };
         layout.after(|next| {
             let mut moving = BTreeMap::<Buckets, usize>::new();
             let begun = layout.iter().filter(|(_, placed)| placed.next.is_some());
@@ -232,10 +238,7 @@ impl Rebalancer {
                     continue;
                 }
                 if let Some(to) = &placed.next {
-                    let is_unwanted = |node| {
-                        let goes = [Membership::Drained, Membership::Leaves].map(|it| layout.has_membership(node, it));
-                        !placed.homes.old().contains(node) && !is_up(node) && goes.contains(&true)
-                    };
+                    let is_unwanted = |node| !placed.homes.old().contains(node) && is_down_and_going(node);
                     has_changed |= match is_stuck(group, placed, to, is_up, options) || to.iter().any(is_unwanted) {
                         true => next.abort(group),
                         false => self.is_over(layout, group, to, is_up, options) && next.finish(group),
@@ -246,7 +249,9 @@ impl Rebalancer {
                     has_changed |= self.is_bootstrapped(layout, group, *node, options) && next.refilled(group, *node);
                 }
                 for node in &placed.leaving {
-                    let has_left = is_lost(*node) || self.has_left(group, placed, *node, options);
+                    let returns = aim(group).is_some_and(|to| to.contains(*node));
+                    let is_excused = |replica| returns && is_down_and_going(replica);
+                    let has_left = is_lost(*node) || self.has_left(group, placed, *node, is_excused, options);
                     has_changed |= has_left && next.left(group, *node);
                 }
                 let moving = moving.entry(group.buckets).or_default();
@@ -349,12 +354,22 @@ impl Rebalancer {
         enough_are_bootstrapped || (options.has(Defect::OneFullHomeEnough) && next.iter().any(is_bootstrapped))
     }
 
-    fn has_left(&self, group: Group, placed: &Placed, leaver: NodeId, options: Options) -> bool {
+    /// Whether a former replica may drop its copy. Half of the replicas are enough if all others are excused.
+    fn has_left(
+        &self,
+        group: Group,
+        placed: &Placed,
+        leaver: NodeId,
+        is_excused: impl Fn(NodeId) -> bool,
+        options: Options,
+    ) -> bool {
         let has_taken =
             |node| self.sources(group, placed, node, options).is_some_and(|sources| sources.contains(&leaver));
         let homes = &placed.homes;
-        let majority_has_pulled = Needed::majority(homes).is_met(homes, has_taken);
-        majority_has_pulled
+        let is_majority = |counts: &dyn Fn(NodeId) -> bool| Needed::majority(homes).is_met(homes, counts);
+        let half_has_pulled = !is_majority(&|node| !has_taken(node));
+        is_majority(&has_taken)
+            || (half_has_pulled && homes.iter().all(|node| has_taken(node) || is_excused(node)))
             || options.has(Defect::LeftUntaken)
             || (options.has(Defect::LeftToOneHome) && homes.iter().any(has_taken))
     }
@@ -401,6 +416,25 @@ mod tests {
         pairs.iter().for_each(|(by, from)| {
             moves.taken(layout, MOVED, layout.epoch(), (NodeId(*by), NodeId(*from)), Options::default())
         });
+    }
+
+    #[test]
+    fn a_former_replica_leaves_to_one_of_two_only_to_replace_the_other() {
+        let has_left = |membership, is_up: bool, aim: &[u64], pulls: &[(u64, u64)]| {
+            let mut layout = finished(&moving(&layout(&[1, 2]), &[1, 4])).expect("it moves");
+            layout.set_member(NodeId(4), site(membership));
+            let (mut moves, aim) = (Rebalancer::default(), list(aim));
+            taken(&mut moves, &layout, pulls);
+            let is_up = |node| is_up || node != NodeId(4);
+            let next = moves.next(&layout, |_| Some(&aim), |_| true, is_up, Options::default());
+            next.is_some_and(|next| next.of(MOVED).leaving.is_empty())
+        };
+        assert!(has_left(Membership::Drained, false, &[1, 2], &[(1, 2)]));
+        assert!(has_left(Membership::Leaves, false, &[1, 2], &[(1, 2)]));
+        assert!(!has_left(Membership::Drained, false, &[1, 2], &[]), "n2 alone may hold a write");
+        assert!(!has_left(Membership::Drained, true, &[1, 2], &[(1, 2)]), "n4 can still pull");
+        assert!(!has_left(Membership::Drained, false, &[1, 3], &[(1, 2)]), "n3 will pull");
+        assert!(!has_left(Membership::Stays, false, &[2, 4], &[(1, 2)]), "n4 may return");
     }
 
     #[test]

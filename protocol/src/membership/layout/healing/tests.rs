@@ -11,9 +11,13 @@ const MINUTE: u64 = 60_000_000;
 const N1: NodeId = NodeId(1);
 
 fn in_zones(zones: &[&str]) -> Layout {
+    with_copies(zones, 3)
+}
+
+fn with_copies(zones: &[&str], copies: u8) -> Layout {
     let members = (1..).zip(zones).map(|(id, zone)| Member { zone: zone.parse().ok(), ..Member::new(NodeId(id)) });
     let spec = RingSpec::new(RingEpoch(1), Partitions::new(32).expect("a power of two"), members.collect());
-    let bucket = BucketProperties::new("default".parse().expect("a name"), 3, WriteMode::Mixed);
+    let bucket = BucketProperties::new("default".parse().expect("a name"), copies, WriteMode::Mixed);
     Layout::found(spec, [], [bucket]).expect("a ring").founded_at(ProtocolVersion::NEWEST)
 }
 
@@ -41,21 +45,23 @@ fn step(layout: &Layout, down: &[u64], minutes: u64) -> Option<Layout> {
 }
 
 /// Runs rebalancing as far as the members that are not `down` can take it.
-fn moved(mut layout: Layout, down: &[u64]) -> Layout {
+fn moved(layout: Layout, down: &[u64]) -> Layout {
+    moving(layout, down).last().expect("the first layout at least")
+}
+
+/// Each layout on the way to [`moved`], beginning with `layout`.
+fn moving(layout: Layout, down: &[u64]) -> impl Iterator<Item = Layout> {
     let (ring, options) = (layout.placement().expect("a ring"), Options::default());
     let up = Vec::from_iter(layout.members().keys().copied().filter(|node| !down.contains(&node.0)));
-    loop {
+    std::iter::successors(Some(layout), move |layout| {
         let mut moves = Rebalancer::default();
         for (group, _) in layout.iter() {
             let pairs = up.iter().flat_map(|by| up.iter().map(|from| (*by, *from)));
-            pairs.for_each(|pair| moves.taken(&layout, group, layout.epoch(), pair, options));
+            pairs.for_each(|pair| moves.taken(layout, group, layout.epoch(), pair, options));
         }
         let (aim, is_used) = (|group| layout.aim(group, &ring), |group| layout.is_used(group));
-        match moves.next(&layout, aim, is_used, |node| up.contains(&node), options) {
-            Some(next) => layout = next,
-            None => return layout,
-        }
-    }
+        moves.next(layout, aim, is_used, |node| up.contains(&node), options)
+    })
 }
 
 #[test]
@@ -150,12 +156,15 @@ fn healing_and_the_operator_do_not_undo_each_other() {
 }
 
 #[test]
-fn a_move_to_a_member_that_dies_is_given_up() {
-    let healed = moved(step(&cluster(5), &[1], 60).expect("the time is up"), &[1]);
-    let back = step(&moved(healed, &[]), &[], 60).expect("n1 is back");
-    let (ring, options) = (back.placement().expect("a ring"), Options::default());
-    let (aim, is_used) = (|group| back.aim(group, &ring), |group| back.is_used(group));
-    let moving = Rebalancer::default().next(&back, aim, is_used, |_| true, options).expect("moves begin");
-    let healed = moved(step(&moved(moving, &[1]), &[1], 60).expect("n1 is dead again"), &[1]);
-    assert!(healed.is_replaced(N1) && healed.iter().all(|(_, placed)| placed.next.is_none()));
+fn a_member_that_dies_at_any_step_of_its_return_is_replaced_again() {
+    for (copies, spare) in (2..=5).flat_map(|copies| (1..=3).map(move |spare| (copies, spare))) {
+        let whole = with_copies(&vec![""; usize::from(copies + spare)], copies);
+        let healed = moved(step(&whole, &[1], 60).expect("the time is up"), &[1]);
+        let back = step(&moved(healed, &[]), &[], 60).expect("n1 is back");
+        for (steps, returning) in moving(back, &[]).enumerate() {
+            let healed = moved(step(&moved(returning, &[1]), &[1], 60).expect("n1 is dead again"), &[1]);
+            let has_healed = healed.is_replaced(N1) && healed.iter().all(|(_, placed)| placed.next.is_none());
+            assert!(has_healed, "{copies} copies, {spare} more nodes, n1 died after {steps} steps");
+        }
+    }
 }
