@@ -255,6 +255,8 @@ struct ReportFields<'a> {
 struct LevelFields<'a> {
     level: &'a str,
     verdict: Grade,
+    /// The reasons why the run is invalid. Empty for a valid run.
+    invalid: &'a [String],
     history: String,
 }
 
@@ -548,6 +550,7 @@ fn show(report: &Report, stores: &Stores, seed: u64, page: &Path, format: Output
             let levels = report.levels.iter().map(|level| LevelFields {
                 level: &level.name,
                 verdict: level.verdict,
+                invalid: &level.invalid,
                 history: level.history.clone(),
             });
             output::print_json(&ReportFields {

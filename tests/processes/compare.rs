@@ -8,6 +8,10 @@ use serde_json::Value;
 use crate::support::cli::{Ran, run};
 use crate::support::cluster::{TestCluster, faulty, spec};
 
+/// A node counts silent heartbeats, and on a busy machine each comes late. With the 30 heartbeats that make a time-out
+/// in a comparison, a node may take longer to notice a partition than the partition lasts.
+const FEW_HEARTBEATS: &str = "--set=peer.heartbeat_interval=250ms";
+
 /// Compares in a directory, with few and quick operations.
 async fn compare(out: &Path, arguments: &[&str]) -> Ran {
     let out = out.to_str().expect("a path that is text");
@@ -37,11 +41,11 @@ fn number(value: &Value, pointer: &str) -> u64 {
 async fn the_report_says_of_each_level_what_its_history_shows() {
     let dir = tempfile::tempdir().expect("a directory");
     let out = dir.path().join("new").join("out");
-    let faults = "slow:n1=200ms@500ms-2500ms,partition:n1|n2+n3@3s-8s";
-    let levels_asked = ["--levels", "one,one/quorum+session,linearizable"];
-    let ran = compare(&out, &[&levels_asked[..], &["--faults", faults, "--seconds", "9", "--output", "json"]].concat())
-        .await
-        .exits(0);
+    let arguments = format!(
+        "--levels one,one/quorum+session,linearizable --faults slow:n1=500ms@1s-4s,partition:n1|n2+n3@5s-11s \
+         --seconds 12 --rate 60 --output json {FEW_HEARTBEATS}"
+    );
+    let ran = compare(&out, &Vec::from_iter(arguments.split(' '))).await.exits(0);
     assert_eq!(text(&ran.json(), "/verdict"), "kept");
     let report = report(&out);
     assert_eq!((levels(&report).len(), text(&report, "/run/seed"), number(&report, "/run/replicas")), (3, "7", 3));
@@ -130,12 +134,14 @@ async fn writes_fail_to_replace_at_r2w2_and_not_at_quorum() {
 #[tokio::test]
 async fn a_fault_that_nobody_noticed_makes_no_comparison() {
     let dir = tempfile::tempdir().expect("a directory");
-    let ran = compare(dir.path(), &["--levels", "one", "--faults", "partition:n1|n2+n3@1s-1050ms", "--seconds", "2"])
-        .await
-        .exits(1);
-    assert!(ran.text().contains("this run shows nothing: the fault partition n1|n2,n3 never took effect"), "{ran}");
-    let report = report(dir.path());
-    assert_eq!(text(&levels(&report)[0], "/invalid/0"), "the fault partition n1|n2,n3 never took effect");
+    let arguments = ["--levels", "one", "--faults", "partition:n1|n2+n3@1s-1050ms", "--seconds", "2"];
+    let why = "the fault partition n1|n2,n3 never took effect";
+    let ran = compare(dir.path(), &arguments).await.exits(1);
+    assert!(ran.text().contains(&format!("this run shows nothing: {why}")), "{ran}");
+    assert_eq!(text(&report(dir.path()), "/levels/0/invalid/0"), why);
+    let ran = compare(dir.path(), &[&arguments[..], &["--output", "json"]].concat()).await.exits(1);
+    assert_eq!(text(&ran.json(), "/levels/0/invalid/0"), why);
+    ran.says(&format!("one: invalid run, since {why}"));
 }
 
 #[tokio::test]

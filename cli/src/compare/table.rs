@@ -133,7 +133,10 @@ pub(super) fn line(level: &Level) -> String {
         reads.judged,
         percent(level.operations.all.ok_percent)
     );
-    format!("{name}: promise {}; {told}", promise(level.verdict))
+    match level.verdict {
+        Grade::Invalid => format!("{name}: invalid run, since {}; {told}", level.invalid.join(", and ")),
+        verdict => format!("{name}: promise {}; {told}", promise(verdict)),
+    }
 }
 
 /// Returns the sentences that explain a level's verdict; none if all is well.
