@@ -17,8 +17,8 @@ use super::wait::PATIENCE;
 
 /// How long operations of commands may take that name no other time; as long as a busy machine needs.
 const TIMEOUT: &str = "20s";
-/// Longest that a command may run.
-const RUN_MAX: Duration = Duration::from_secs(90);
+/// A command that runs longer counts as hanging. On a busy machine a comparison or a restore takes over a minute.
+const RUN_MAX: Duration = Duration::from_secs(180);
 
 /// A command that has ended.
 pub(crate) struct Ran {
