@@ -124,6 +124,11 @@ impl Network {
         self.options = calm;
     }
 
+    /// Ends the random loss of messages. Cuts and all other faults stay.
+    pub(crate) fn stop_losing(&mut self) {
+        self.options.loss_permille = 0;
+    }
+
     pub(crate) fn is_cut(&self, from: Address, to: Address) -> bool {
         match (from, to) {
             (Address::Node(from), Address::Node(to)) => self.cut.values().any(|cut| cut.contains(&(from, to))),

@@ -23,9 +23,12 @@ const HEAL_AFTER_MICROS: u64 = 5_000_000;
 /// A fault of this length outlasts the failure detector and `heal_after`.
 const LONG_MICROS: u64 = HEAL_AFTER_MICROS + 4_000_000;
 
-/// The time within which the cluster must have healed. A simulated link never resends, so with a tenth of all messages
-/// lost a hand-over may take dozens of attempts.
+/// The time within which the cluster must have healed.
 const WITHIN_MICROS: u64 = 900_000_000;
+
+/// The last part of that time, in which no message is lost by chance. Unlike TCP, a simulated link never resends. With
+/// a tenth of all messages lost, a hand-over of 60 messages may then fail a thousand times in a row.
+const LOSSLESS_MICROS: u64 = 60_000_000;
 
 /// The time within which a step of healing that is under way takes effect.
 const STEP_MICROS: u64 = 2_000_000;
@@ -151,6 +154,9 @@ impl World {
             let words = trouble(self)?;
             if self.now >= end {
                 return Some(Violation::new(kind, format!("after {} s, {words}", WITHIN_MICROS / 1_000_000)));
+            }
+            if self.now.after(LOSSLESS_MICROS) >= end {
+                self.network.stop_losing();
             }
             self.run_until(self.now.after(HEARTBEAT_MICROS));
         }
