@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -42,6 +42,9 @@ use tarpc::server::{BaseChannel, Channel};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use crate::clock;
 
 pub(crate) const CLUSTER: &str = "fake";
 /// A bucket whose keys have one home replica each.
@@ -117,7 +120,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Cluster {
+    /// Starts the nodes, and puts the test on the [`clock`] that ignores a busy machine.
     pub(crate) async fn start(count: u64) -> Self {
+        clock::count_turns();
         let (sender, seen) = mpsc::unbounded_channel();
         let members = (1..=count).map(|id| Member::new(NodeId(id))).collect();
         let partitions = Partitions::new(8).expect("a power of two");

@@ -1,6 +1,7 @@
 //! The client against fake nodes: what it sends, to whom, how often, and what it makes of the answers. And what its
 //! readers are shown.
 
+mod clock;
 mod confirmations;
 mod default_bucket;
 mod exported_types;

@@ -1,13 +1,14 @@
 //! Retries, deadlines, and what a failed operation says of its outcome.
 
 use std::future::IntoFuture;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_client::{AttemptOptions, Client, ClientBuilder, Error, Level, NodeId, OpId, Outcome, Reason};
 use quorate_protocol::Attempt;
 use quorate_protocol::api::failure::{Failure, ReplicaReport, ReplicaStatus};
 use quorate_protocol::replica::Refusal;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::fake::{Cluster, SINGLE, Script, Seen};
 
