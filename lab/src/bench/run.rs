@@ -142,6 +142,11 @@ pub async fn run<T: Target>(
     }
 }
 
+/// Reads the runtime's clock, which a test can pause.
+fn now() -> Instant {
+    tokio::time::Instant::now().into_std()
+}
+
 /// Where the workers wait for each other before the clock runs.
 struct Start {
     ready: Barrier,
@@ -167,7 +172,7 @@ impl Start {
                 Pace::Closed => None,
                 Pace::Open { rate } => Some(Times::draw(whole, rate, plan.workload.seed)),
             };
-            let start = Instant::now();
+            let start = now();
             let arrivals = times.map(|times| Arrivals::start(start, times, clients));
             Begun { counted: start + plan.warm_up, end: start + whole, arrivals }
         })
@@ -278,13 +283,13 @@ impl<'a, T: Target> Worker<'a, T> {
         let mut wanted: Option<Instant> = None;
         loop {
             let intended = match &mut turns {
-                None => Instant::now(),
+                None => now(),
                 Some(turns) => match turns.next().await {
                     Some(due) => due,
                     None => return,
                 },
             };
-            if Instant::now() >= *end {
+            if now() >= *end {
                 return;
             }
             self.found.begun += 1;
@@ -311,9 +316,9 @@ impl<'a, T: Target> Worker<'a, T> {
 
     async fn get(&mut self, key: KeyNumber) -> Done {
         let expected = self.judge.expect(self.ledger, key);
-        let called = Instant::now();
+        let called = now();
         let answer = self.target.get(key.to_key()).await;
-        let returned = Instant::now();
+        let returned = now();
         if answer.ending == Ending::Ok {
             self.found.verdict.count(expected.check(self.ledger, &answer.values));
             self.learn(key, Known::found(&answer));
@@ -324,9 +329,9 @@ impl<'a, T: Target> Worker<'a, T> {
     async fn put(&mut self, key: KeyNumber) -> Done {
         let stamp = self.ledger.next(self.writer, key);
         let value = stamp.to_value(self.value_bytes);
-        let called = Instant::now();
+        let called = now();
         let answer = self.target.put(key.to_key(), value.clone()).await;
-        let returned = Instant::now();
+        let returned = now();
         self.wrote(&stamp, value, &answer);
         self.finish(key, called..returned, &answer, || Action::Write { value: stamp.to_string(), shown: None })
     }
@@ -341,9 +346,9 @@ impl<'a, T: Target> Worker<'a, T> {
         let value = stamp.to_value(self.value_bytes);
         let expect = known.expect(stamp.sequence);
         let by_token = matches!(expect, Expect::Token(_));
-        let called = Instant::now();
+        let called = now();
         let answer = self.target.cas(key.to_key(), expect, value.clone()).await;
-        let returned = Instant::now();
+        let returned = now();
         self.wrote(&stamp, value, &answer);
         self.finish(key, called..returned, &answer, || {
             let expect = known.value().map(name).into_iter().collect();

@@ -2,16 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_client::Expect;
+use tokio::time::Instant;
 
 use super::*;
 use crate::workload::{Distribution, Mix, Workload};
 
 const CLIENTS: u16 = 8;
 const REPLICAS: u8 = 3;
+/// The clock of these tests is paused, and each operation moves it on by this much. So a busy machine changes no count.
+const OPERATION_TAKES: Duration = Duration::from_micros(50);
 
 /// How a store in memory treats its users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +44,7 @@ impl InMemory {
     }
 
     async fn failed(&self) -> Option<Ending> {
-        tokio::task::yield_now().await;
+        tokio::time::advance(OPERATION_TAKES).await;
         if matches!(self.behaviour, Behaviour::DownUntil(up) if Instant::now() < up) {
             return Some(Ending::NotApplied);
         }
@@ -117,7 +120,7 @@ fn total(report: &Report, count: impl Fn(&Tally) -> u64) -> u64 {
     report.operations.iter().map(|(_, tally)| count(tally)).sum()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_honest_store_is_measured_and_stands_the_test() {
     let report = measure(Behaviour::Honest, Pace::Closed).await;
     assert_eq!((report.verdict.violations, total(&report, Tally::failed)), (0, 0), "{:?}", report.verdict.examples);
@@ -127,7 +130,7 @@ async fn an_honest_store_is_measured_and_stands_the_test() {
     assert!(rows.iter().all(|row| row.ops_per_s > 0.0 && row.clients == u64::from(CLIENTS)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn compare_and_sets_conflict_where_workers_meet_and_nowhere_else() {
     for (mix, sharing) in [("40r40w20c", Sharing::Shared), ("100c", Sharing::Apart)] {
         let report = measure_mix(mix, sharing, Behaviour::Honest, Pace::Closed).await;
@@ -142,20 +145,20 @@ async fn compare_and_sets_conflict_where_workers_meet_and_nowhere_else() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_store_that_forgets_acknowledged_writes_is_found_out() {
     let report = measure(Behaviour::Forgetful, Pace::Closed).await;
     assert!(report.verdict.examples.iter().all(|violation| matches!(violation, Violation::Lost { .. })));
     assert!(report.verdict.violations > 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_store_that_confuses_keys_is_found_out() {
     let report = measure(Behaviour::Confused, Pace::Closed).await;
     assert!(report.verdict.examples.iter().any(|violation| matches!(violation, Violation::OtherKey { .. })));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failures_are_counted_by_their_outcome_and_are_no_violations() {
     let report = measure(Behaviour::Failing, Pace::Closed).await;
     assert_eq!(report.verdict.violations, 0, "{:?}", report.verdict.examples);
@@ -163,7 +166,7 @@ async fn failures_are_counted_by_their_outcome_and_are_no_violations() {
 }
 
 /// Each try is over at once; the wait for an answer is not.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_longest_wait_goes_on_over_tries_that_fail() {
     let report = measure(Behaviour::DownUntil(Instant::now() + Duration::from_millis(120)), Pace::Closed).await;
     assert!(total(&report, |tally| tally.not_applied) > 10 && total(&report, |tally| tally.ok) > 10);
@@ -172,7 +175,7 @@ async fn the_longest_wait_goes_on_over_tries_that_fail() {
     assert!(Row::of(&report).iter().all(|row| row.wait_max_us.is_some_and(|micros| micros > 60_000)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_open_loop_keeps_its_rate() {
     let report = measure(Behaviour::Honest, Pace::Open { rate: 2_000.0 }).await;
     // Of 440 operations at random times, those of the first 20 ms are warm-up and not counted.
@@ -180,7 +183,7 @@ async fn an_open_loop_keeps_its_rate() {
     assert!((380..=420).contains(&counted), "{counted}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_same_keys_are_loaded_whatever_the_number_of_loaders() {
     let workload =
         Workload { seed: 0, keys: 7, distribution: Distribution::Uniform, mix: Mix::WRITES, value_bytes: 64 };
