@@ -46,12 +46,18 @@ pub(super) async fn ask(client: &Client, layout: &Layout, silent: &[NodeId]) -> 
 
 /// Says what a drained member that is down is still needed for.
 pub(crate) fn still_needed(layout: &Layout, node: NodeId) -> String {
+    let holds = |bucket: &&BucketProperties| {
+        let mut placed = layout.partitions().iter().map(|partition| layout.of(layout.group(bucket, partition)));
+        placed.any(|it| it.homes.contains(node) || it.leaving.contains(&node))
+    };
+    let held = Vec::from_iter(layout.buckets().values().filter(holds));
+    let remove = format!("If {node} is gone for good: `quorate node remove {node} --lost`");
+    if held.is_empty() {
+        return format!("{node} has handed over all its writes, so no request waits for it. {remove}");
+    }
     let buckets = |copies: u8| {
-        let holds = |bucket: &&BucketProperties| {
-            let mut placed = layout.partitions().iter().map(|partition| layout.of(layout.group(bucket, partition)));
-            bucket.replicas == copies && placed.any(|it| it.homes.contains(node) || it.leaving.contains(&node))
-        };
-        Vec::from_iter(layout.buckets().values().filter(holds).map(|it| format!("bucket {}", it.name))).join(", ")
+        let named = held.iter().filter(|it| it.replicas == copies).map(|it| format!("bucket {}", it.name));
+        Vec::from_iter(named).join(", ")
     };
     let (single, double) = (buckets(1), buckets(2));
     let mut text = format!(
@@ -62,7 +68,7 @@ pub(crate) fn still_needed(layout: &Layout, node: NodeId) -> String {
         text += &format!("With two copies, `quorum` waits too: {double}. ");
     }
     if single.is_empty() {
-        return format!("{text}If {node} is gone for good: `quorate node remove {node} --lost`");
+        return format!("{text}{remove}");
     }
     format!(
         "{text}With one copy, its keys cannot be read or moved: {single}. If {node} is gone for good, `quorate node \
@@ -137,7 +143,22 @@ fn disk_trouble(node: NodeId, disk: DiskState) -> Option<(&'static str, String)>
 
 #[cfg(test)]
 mod tests {
+    use quorate_protocol::replica::record::WriteMode;
+    use quorate_ring::{Member, Partitions, RingEpoch, RingSpec};
+
     use super::*;
+
+    /// A node holds no partition if it dies again after its hand-over, before it has got its share back.
+    #[test]
+    fn no_request_waits_for_a_node_that_holds_no_partition() {
+        let members = (1..=3).map(|id| Member::new(NodeId(id))).collect();
+        let spec = RingSpec::new(RingEpoch(1), Partitions::new(8).expect("a power of two"), members);
+        let bucket = BucketProperties::new("pairs".parse().expect("a name"), 2, WriteMode::Mixed);
+        let layout = Layout::found(spec, [], [bucket]).expect("a ring");
+        let [holder, other] = [3, 4].map(|id| still_needed(&layout, NodeId(id)));
+        assert!(holder.contains("`quorum` waits too: bucket pairs"), "{holder}");
+        assert!(other.contains("no request waits for it") && other.contains("node remove n4 --lost"), "{other}");
+    }
 
     #[test]
     fn a_disk_is_named_when_it_fills_or_keeps_failing() {

@@ -120,6 +120,9 @@ impl fmt::Display for Safety {
             }
         }
         match failures_tolerated {
+            0 if under_replicated == 0 => {
+                write!(f, ", but the loss of one node can make keys unavailable, as in a bucket of one or two copies.")
+            }
             0 => write!(f, ", and the cluster has no node to spare."),
             1 => write!(f, ", and the cluster can lose any one node."),
             nodes => write!(f, ", and the cluster can lose any {nodes} nodes."),
@@ -172,6 +175,8 @@ mod tests {
     fn the_bucket_with_the_fewest_copies_decides() {
         let tolerated = |copies| without(&layout(5, copies), &[]).failures_tolerated;
         assert_eq!([&[5][..], &[5, 3], &[5, 4], &[3, 2], &[1]].map(tolerated), [2, 1, 1, 0, 0]);
+        let said = without(&layout(5, &[3, 2]), &[]).to_string();
+        assert!(said.contains("No partition lacks a copy, but the loss of one node can make keys"), "{said}");
         assert_eq!(without(&layout(5, &[3, 5]), &[1]).under_replicated, 16, "a partition counts once");
     }
 
