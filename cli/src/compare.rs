@@ -48,6 +48,7 @@ use crate::args::{one_of, rate};
 use crate::demo::geography::Geography;
 use crate::error::CliError;
 use crate::error::exit::Exit;
+use crate::output::Count;
 use crate::output::progress::Display;
 use crate::server::planted::Planted;
 use crate::{output, process};
@@ -309,9 +310,10 @@ async fn compare(command: &Compare, globals: &Globals, stop: &CancellationToken)
     }
     stores.announce(&plan.prefix);
     let entries = stores.entries(command);
-    let (levels, seconds, faults) = (entries.len(), command.seconds, plan.schedule.len());
+    let (levels, faults) = (Count(entries.len() as u64, "level"), Count(plan.schedule.len() as u64, "fault"));
     output::note(format_args!(
-        "seed {seed}: {levels} levels, {seconds} s each, {faults} faults; the report goes to {}",
+        "seed {seed}: {levels}, {} s each, {faults}; the report goes to {}",
+        command.seconds,
         command.out.display()
     ));
     let (mut measured, mut failed) = (Vec::new(), None);

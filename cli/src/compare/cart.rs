@@ -11,7 +11,7 @@ use super::{COMPARISON, Compare, Failure, shown, written};
 use crate::args::globals::Output;
 use crate::error::CliError;
 use crate::error::exit::Exit;
-use crate::output::{self, Columns};
+use crate::output::{self, Columns, Count};
 use crate::process;
 
 const LEGEND: &str =
@@ -32,7 +32,8 @@ pub(super) async fn compare(
     format: Output,
     stop: &CancellationToken,
 ) -> Result<Exit, CliError> {
-    output::note(format_args!("seed {}: {} s a level, {} faults", plan.seed, command.seconds, plan.schedule.len()));
+    let faults = Count(plan.schedule.len() as u64, "fault");
+    output::note(format_args!("seed {}: {} s a level, {faults}", plan.seed, command.seconds));
     let mut levels = Vec::new();
     for level in command.levels() {
         let progress = Arc::new(Progress::default());

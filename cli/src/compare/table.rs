@@ -92,6 +92,9 @@ pub(super) fn of_stores(report: &Report) -> String {
 
 fn explained(table: &impl std::fmt::Display, report: &Report) -> String {
     let mut sentences: Vec<String> = report.levels.iter().flat_map(sentences).collect();
+    if report.levels.iter().flat_map(|level| &level.faults).any(|fault| !fault.took_effect) {
+        sentences.push("nodes need seconds to notice a fault: try a longer one, with --faults or --seconds".to_owned());
+    }
     if report.levels.iter().any(|it| it.verdict == Grade::Undecided || linearizable(it) == "undecided") {
         sentences
             .push("undecided: the checker found no violation, but could not rule one out for every key".to_owned());
