@@ -8,6 +8,7 @@ use quorate_lab::cluster::ClusterSpec;
 use serde_json::Value;
 
 use crate::support::cluster::{N1, N2, N3, TestCluster, spec};
+use crate::support::turns::heavy_turn;
 use crate::support::wait::PATIENCE;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -67,6 +68,7 @@ async fn a_created_bucket_works_at_once_and_only_named_settings_must_match() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn programs_that_create_buckets_at_once_all_succeed_unless_they_disagree() {
+    let _turn = heavy_turn().await;
     let cluster = TestCluster::start(spec(3)).await;
     let programs: Vec<Client> = join_all((0..6).map(|_| cluster.client())).await;
     let create = async |(number, kv): (usize, &Client)| {

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::support::cli::{Ran, finish, quorate};
 use crate::support::cluster::{N1, N2, TestCluster, spec};
+use crate::support::turns::heavy_turn;
 use crate::support::wait::{eventually, seen};
 
 fn rows(ran: &Ran) -> Vec<Value> {
@@ -18,6 +19,7 @@ fn sum(rows: &[Value], field: &str) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_read_at_quorum_breaks_its_promise_while_a_node_is_killed_and_restarted() {
+    let _turn = heavy_turn().await;
     let mut cluster = TestCluster::start(spec(3)).await;
     let history = cluster.dir().join("history.jsonl");
     let file = history.to_str().expect("a path in UTF-8");
@@ -74,6 +76,7 @@ async fn no_read_at_quorum_breaks_its_promise_while_a_node_is_killed_and_restart
 
 #[tokio::test]
 async fn levels_are_measured_one_after_the_other_and_sessions_kept() {
+    let _turn = heavy_turn().await;
     let cluster = TestCluster::start(spec(3)).await;
     let bench =
         ["bench", "--seconds", "1", "--rate", "300", "--keys", "20", "--level", "one,one+session", "--output", "json"];
@@ -90,6 +93,7 @@ async fn levels_are_measured_one_after_the_other_and_sessions_kept() {
 
 #[tokio::test]
 async fn each_workload_of_ycsb_has_its_operations_at_half_of_its_highest_rate() {
+    let _turn = heavy_turn().await;
     let cluster = TestCluster::start(spec(3)).await;
     let bench = ["bench", "--ycsb", "c,F", "--seconds", "2", "--clients", "4", "--keys", "20", "--output", "json"];
     let ran = cluster.cli(&bench).await.exits(0).says("values of 1000 bytes");
@@ -102,6 +106,7 @@ async fn each_workload_of_ycsb_has_its_operations_at_half_of_its_highest_rate() 
 
 #[tokio::test]
 async fn a_local_quorum_is_measured_in_a_region_that_exists() {
+    let _turn = heavy_turn().await;
     let cluster = TestCluster::start(spec(2).in_regions("eu=1,us=1".parse().expect("regions"))).await;
     let bench = async |more: &str| {
         let words = format!("bench --cluster {} --seconds 1 --keys 8 --clients 4 {more}", cluster.seeds());

@@ -16,6 +16,7 @@ use crate::support::cli::{finish, quorate, run};
 use crate::support::cluster::{N1, N2, N3, TestCluster, faulty, spec};
 use crate::support::direct::values;
 use crate::support::metrics::Metrics;
+use crate::support::turns::heavy_turn;
 use crate::support::wait::{PATIENCE, eventually, seen};
 
 fn text(path: &Path) -> &str {
@@ -137,6 +138,7 @@ fn sorted(text: &str) -> Vec<&str> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_load_during_which_a_node_is_killed_and_restarted_is_dumped_as_it_was() {
+    let _turn = heavy_turn().await;
     let mut cluster = TestCluster::start(spec(3)).await;
     let file = cluster.dir().join("records.tsv");
     let records = records();

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use crate::support::cli::{Ran, quorate, run};
 use crate::support::cluster::{BINARY, N1, N2, N3, TestCluster, spec, unnoticed};
+use crate::support::turns::heavy_turn;
 use crate::support::wait::{PATIENCE, eventually, seen};
 
 fn text(path: &Path) -> &str {
@@ -195,6 +196,7 @@ async fn a_load_stopped_by_a_signal_tells_the_counts_and_is_gone_on_with() {
 
 #[tokio::test]
 async fn a_bench_says_which_keys_it_leaves_and_deletes_them_if_asked_to() {
+    let _turn = heavy_turn().await;
     let cluster = TestCluster::start(spec(1)).await;
     let bench = ["bench", "--seconds", "1", "--rate", "100", "--keys", "20", "--clients", "4"];
     cluster.cli(&bench).await.exits(0).says("bench:000000 to bench:000019 stay");

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::support::cli::{Ran, run};
 use crate::support::cluster::{TestCluster, faulty, spec};
+use crate::support::turns::heavy_turn;
 
 /// A node counts silent heartbeats, and on a busy machine each comes late. With the 30 heartbeats that make a time-out
 /// in a comparison, a node may take longer to notice a partition than the partition lasts.
@@ -39,6 +40,7 @@ fn number(value: &Value, pointer: &str) -> u64 {
 
 #[tokio::test]
 async fn the_report_says_of_each_level_what_its_history_shows() {
+    let _turn = heavy_turn().await;
     let dir = tempfile::tempdir().expect("a directory");
     let out = dir.path().join("new").join("out");
     let arguments = format!(
@@ -93,6 +95,7 @@ async fn the_report_says_of_each_level_what_its_history_shows() {
 
 #[tokio::test]
 async fn blind_updates_are_lost_where_contexts_and_cas_lose_none() {
+    let _turn = heavy_turn().await;
     let dir = tempfile::tempdir().expect("a directory");
     let lost = async |out: &str, more: &[&str]| {
         let out = dir.path().join(out);
@@ -116,6 +119,7 @@ async fn blind_updates_are_lost_where_contexts_and_cas_lose_none() {
 
 #[tokio::test]
 async fn writes_fail_to_replace_at_r2w2_and_not_at_quorum() {
+    let _turn = heavy_turn().await;
     let dir = tempfile::tempdir().expect("a directory");
     // On a busy machine, the nodes need over three seconds to notice a one-way cut.
     let arguments = "--levels r2w2,quorum --faults one-way:n1>n2@1s-9s --seconds 10";
@@ -133,11 +137,13 @@ async fn writes_fail_to_replace_at_r2w2_and_not_at_quorum() {
 
 #[tokio::test]
 async fn a_fault_that_nobody_noticed_makes_no_comparison() {
+    let _turn = heavy_turn().await;
     let dir = tempfile::tempdir().expect("a directory");
     let arguments = ["--levels", "one", "--faults", "partition:n1|n2+n3@1s-1050ms", "--seconds", "2"];
     let why = "the fault partition n1|n2,n3 never took effect";
     let ran = compare(dir.path(), &arguments).await.exits(1);
     assert!(ran.text().contains(&format!("this run shows nothing: {why}")), "{ran}");
+    assert!(ran.text().contains("try a longer one"), "{ran}");
     assert_eq!(text(&report(dir.path()), "/levels/0/invalid/0"), why);
     let ran = compare(dir.path(), &[&arguments[..], &["--output", "json"]].concat()).await.exits(1);
     assert_eq!(text(&ran.json(), "/levels/0/invalid/0"), why);
@@ -146,6 +152,7 @@ async fn a_fault_that_nobody_noticed_makes_no_comparison() {
 
 #[tokio::test]
 async fn a_running_cluster_is_compared_on_without_signals_to_its_processes() {
+    let _turn = heavy_turn().await;
     let cluster = TestCluster::start(faulty(3)).await;
     let dir = tempfile::tempdir().expect("a directory");
     let seeds = cluster.seeds();
@@ -191,6 +198,7 @@ async fn what_cannot_be_compared_is_refused_before_anything_starts() {
 
 #[tokio::test]
 async fn a_cart_that_is_a_hash_keeps_what_both_sides_put_in() {
+    let _turn = heavy_turn().await;
     let dir = tempfile::tempdir().expect("a directory");
     let faults = ["--faults", "partition:n1|n2+n3@1s-6s", "--seconds", "7"];
     let ran = compare(dir.path(), &[&["--carts", "--levels", "one", "--output", "json"], &faults[..]].concat()).await;
@@ -202,6 +210,7 @@ async fn a_cart_that_is_a_hash_keeps_what_both_sides_put_in() {
 
 #[tokio::test]
 async fn each_region_is_measured_beside_its_prediction() {
+    let _turn = heavy_turn().await;
     let dir = tempfile::tempdir().expect("a directory");
     let arguments = "--regions eu=2,us=1 --latency eu-us=60ms --levels local_quorum,quorum --faults cut:us@1500ms-6s \
         --seconds 6 --keys 8 --timeout 5s";

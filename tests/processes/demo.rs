@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use crate::support::cli::{Ran, finish, quorate, quorate_with_sighup, run};
 use crate::support::server::Server;
 use crate::support::terminal::Terminal;
+use crate::support::turns::heavy_turn;
 use crate::support::wait::{PATIENCE, eventually, seen};
 
 /// Demos are clusters that the bound on living nodes does not count, so one place at a time has some.
@@ -111,6 +112,7 @@ fn signal(process: &Child, name: &str) {
 /// What README.md and `docs/manual/try-it.md` show is what a newcomer pastes.
 #[tokio::test]
 async fn the_commands_of_the_readme_go_as_it_says() {
+    let _turn = heavy_turn().await;
     let pages = [include_str!("../../README.md"), include_str!("../../docs/manual/try-it.md")];
     let scripts =
         pages.iter().flat_map(|page| page.split("```text\n").skip(1)).filter_map(|rest| rest.split("```").next());
@@ -399,6 +401,7 @@ async fn a_cluster_that_cannot_be_is_a_mistake_on_the_command_line() {
 /// Each prefers the ports that the others prefer, and may lose them between choosing and listening.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn demos_that_start_at_the_same_moment_all_come_up() {
+    let _turn = heavy_turn().await;
     let place = TempRoot::new().await;
     for _ in 0..3 {
         let demo = || place.demo("put a 1 --level all\nget a --level all\n");

@@ -13,6 +13,7 @@ use quorate_rpc::kv::WriteContext;
 use tokio::task::JoinSet;
 
 use crate::support::cluster::{N1, N2, N3, TestCluster, spec};
+use crate::support::turns::heavy_turn;
 use crate::support::wait::{PATIENCE, eventually, seen};
 
 /// Writers of a load, each with keys of its own.
@@ -84,6 +85,7 @@ async fn assert_all_there(kv: &Client, puts: &[Put], level: Level) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_killed_during_a_load_costs_no_acknowledged_write_and_the_load_goes_on() {
+    let _turn = heavy_turn().await;
     let mut cluster = TestCluster::start(spec(3)).await;
     let kv = cluster.client().await;
     let (load, writers) = start_load(&kv);

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use crate::support::cli::{Ran, finish, quorate, run};
 use crate::support::cluster::{N1, N2, N3, TestCluster, faulty, spec};
+use crate::support::turns::heavy_turn;
 use crate::support::wait::{PATIENCE, eventually, seen};
 
 /// A bucket of linearizable writes only.
@@ -212,6 +213,7 @@ async fn requests_at(cluster: &TestCluster, nodes: &[quorate_ring::NodeId]) -> f
 /// The short version of what is run for hours elsewhere.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn histories_are_linearizable_while_a_node_is_killed_and_another_paused() {
+    let _turn = heavy_turn().await;
     let mut cluster = TestCluster::start(spec(3)).await;
     let file = history(&cluster);
     let bench =
@@ -296,6 +298,7 @@ fn log_bytes(cluster: &TestCluster) -> u64 {
 async fn hundreds_of_clients_change_a_key_once_each_and_a_change_of_it_stays_small() {
     const CLIENTS: i64 = 600;
     const CHANGES: u64 = 20;
+    let _turn = heavy_turn().await;
     let cluster = TestCluster::start(spec(3)).await;
     let all = &cluster;
     let changes = futures::stream::iter(0..CLIENTS).map(|_| async move {
@@ -320,6 +323,7 @@ async fn hundreds_of_clients_change_a_key_once_each_and_a_change_of_it_stays_sma
 /// Updates once gave up after eight tries: 11 of 20 that began at the same time failed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_updates_of_one_key_wait_for_each_other_also_those_of_other_clients() {
+    let _turn = heavy_turn().await;
     let cluster = TestCluster::start(spec(3)).await;
     let mut updates = Vec::new();
     for _ in 0..20 {

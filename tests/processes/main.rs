@@ -47,6 +47,7 @@ mod support {
     pub(crate) mod metrics;
     pub(crate) mod server;
     pub(crate) mod terminal;
+    pub(crate) mod turns;
     pub(crate) mod wait;
 }
 

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use crate::support::cli::run;
 use crate::support::cluster::{N1, N2, N3, TestCluster, spec};
+use crate::support::turns::heavy_turn;
 use crate::support::wait::{eventually, seen};
 
 const KEYS: u64 = 12;
@@ -52,6 +53,7 @@ async fn work(client: Client, (bucket, level, mix): (&str, Level, &str), file: P
 /// Once the list of nodes was fixed for ever: whoever lost a disk had to copy all data to a new cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_is_renewed_node_by_node_while_it_is_in_use() {
+    let _turn = heavy_turn().await;
     let buckets = vec![BucketSpec::new("orders")];
     let mut cluster = TestCluster::start(ClusterSpec { partitions: Some(32), buckets, ..spec(3) }).await;
     let (stop, stopped) = watch::channel(false);

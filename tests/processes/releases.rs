@@ -11,6 +11,7 @@ use tempfile::TempDir;
 use crate::support::cli::{Ran, run};
 use crate::support::cluster::{TestCluster, room_for, spec};
 use crate::support::server::Server;
+use crate::support::turns::heavy_turn;
 use crate::support::wait::{eventually, seen};
 
 /// Where all nodes of fixtures listen, each on an address of its own.
@@ -121,6 +122,7 @@ async fn verify(fixture: &Fixture, seeds: &str, expected: &Value) {
 /// Starts the nodes of a release on their data and asks them everything. Then kills them: the next start, too, must
 /// find the data.
 async fn opens_whole(release: &'static str, network: &str) -> Fixture {
+    let _turn = heavy_turn().await;
     let _room = room_for(3).await;
     // The test of another checkout may run on this machine. Who listens here may use the network.
     let claim = async || TcpListener::bind(format!("{network}.9:{PORT}")).map_err(|error| error.to_string());
@@ -181,6 +183,7 @@ async fn an_encrypted_backup_of_format_3_is_restored_whole() {
 }
 
 async fn is_restored_whole(release: &'static str, source: &[&str]) {
+    let _turn = heavy_turn().await;
     let fixture = Fixture::unpack(release, "backup.tar.gz");
     let cluster = TestCluster::start(spec(3)).await;
     let restore = fixture.arguments(&[&["backup", "restore"], source].concat());

@@ -7,6 +7,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::support::cli::{Ran, run};
+use crate::support::turns::heavy_turn;
 
 /// A bug that few seeds hide.
 const BUG: &str = "repair-overwrites";
@@ -36,6 +37,7 @@ fn write(directory: &TempDir, name: &str, lines: &[&str]) -> String {
 
 #[tokio::test]
 async fn a_clean_campaign_says_what_it_tried() {
+    let _turn = heavy_turn().await;
     let ran = run(&["sim", "--seeds", "20", "--from", "1"]).await.exits(0);
     for says in ["20 from 1", "operations succeeded", "seeds a second", "no violation"] {
         assert!(ran.text().contains(says), "{says}\n{ran}");

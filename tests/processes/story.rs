@@ -4,21 +4,13 @@
 //! missed; that it says so when it never comes out is part of what a test here would see.
 
 use serde_json::{Value, json};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::support::cli::{Ran, run};
-
-/// Stories are clusters that the bound on living nodes does not count, and live by their moments: one is told at a
-/// time.
-static ONE: Semaphore = Semaphore::const_new(1);
-
-async fn turn() -> SemaphorePermit<'static> {
-    ONE.acquire().await.expect("the semaphore is never closed")
-}
+use crate::support::turns::heavy_turn;
 
 /// Tells a story that must end as told.
 async fn told(name: &str) -> Value {
-    let _turn = turn().await;
+    let _turn = heavy_turn().await;
     let told = run(&["story", name, "--output", "json"]).await.exits(0).json();
     assert_eq!(
         (&told["story"], &told["as_told"], &told["outcome"]),
@@ -164,7 +156,7 @@ async fn timestamps_keep_one_write_where_version_vectors_keep_two() {
 
 #[tokio::test]
 async fn a_story_is_drawn_for_any_terminal_and_written_as_a_page() {
-    let turn = turn().await;
+    let turn = heavy_turn().await;
     let directory = tempfile::tempdir().expect("a directory");
     let page = directory.path().join("story.html");
     let page_name = page.to_str().expect("a path in UTF-8");

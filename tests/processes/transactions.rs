@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::cli::{Beside, quorate, run};
 use crate::support::cluster::{BINARY, N1, N2, N3, TestCluster, faulty, spec};
+use crate::support::turns::heavy_turn;
 use crate::support::wait::PATIENCE;
 
 #[tokio::test]
@@ -112,6 +113,7 @@ async fn a_transaction_of_unknown_outcome_is_finished_by_itself_and_applied_once
 /// T68, in a small form. `quorate bank` is the large one.
 #[tokio::test]
 async fn the_bank_keeps_its_money_while_nodes_are_killed_paused_and_cut_off() {
+    let _turn = heavy_turn().await;
     let place = tempfile::tempdir().expect("a temporary directory");
     let history = place.path().join("bank.jsonl").display().to_string();
     let options = ["bank", "--accounts", "20", "--history", &history, "--output", "json", "--duration", "13s"];
@@ -168,6 +170,7 @@ async fn a_log_has_one_order_for_everybody_and_can_be_followed_and_trimmed() {
 
 #[tokio::test]
 async fn a_consumer_that_is_killed_fifty_times_counts_every_word_once() {
+    let _turn = heavy_turn().await;
     let cluster = TestCluster::start(spec(3)).await;
     let (kv, mut counts, mut text) = (cluster.client().await, BTreeMap::<u64, i64>::new(), String::new());
     for message in 0..100_000_u64 {

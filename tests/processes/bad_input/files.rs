@@ -4,6 +4,7 @@ use tokio::process::Command;
 
 use crate::support::cli::{Ran, finish, quorate};
 use crate::support::cluster::{BINARY, TestCluster, spec};
+use crate::support::turns::heavy_turn;
 
 const CONFIGURATION: &str = "[cluster]\nid = \"shop\"\nreplicas = 1\n[[cluster.node]]\nid = \"n1\"\n\
     address = \"127.0.0.1:7400\"\n[node]\nid = \"n1\"\ndata_dir = \"data\"\n";
@@ -86,6 +87,7 @@ async fn a_load_says_what_it_does_and_a_record_is_printed_as_one_line() {
 /// These aborted, took minutes, or printed megabytes.
 #[tokio::test]
 async fn input_beyond_a_limit_gets_a_short_refusal() {
+    let _turn = heavy_turn().await;
     let cluster = TestCluster::start(spec(1)).await;
     let configuration = format!("q {}", CHECK_CONFIGURATION.join(" "));
     let nested = format!("a={}1{}", format!("{{{}a=", "a.".repeat(78)).repeat(78), "}".repeat(78));
