@@ -15,7 +15,7 @@ pub(crate) fn count_turns() {
     tokio::time::pause();
     tokio::spawn(async {
         loop {
-            // waits for: the real clock, so that the kernel has at least the time that the test sees
+            // waits for: the real clock. Otherwise deadlines would overtake the kernel, and the blocking test's threads
             std::thread::sleep(TURN);
             tokio::time::advance(TURN).await;
         }
