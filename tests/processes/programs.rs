@@ -1,12 +1,13 @@
 //! A program of each release compiles against today's client, and works on today's nodes.
 //!
-//! With the earlier ones, each program names all that its release exported. So never change one to make it compile or
-//! pass: its users would have to do the same. Add a program for a new release.
+//! The program of the last release is made of the examples in that release's manual. Never change a program to make it
+//! compile or pass: its users would have to do the same. Add a program for a new release.
 //! `client/tests/client/exported_types.rs` holds the fields and variants.
 
 mod of_24db7df;
 mod of_4fd0f34;
 mod of_81f9de0;
+mod of_b200b1e;
 mod of_fe43e6c;
 
 use quorate_lab::cluster::{BucketSpec, ClusterSpec};
@@ -61,4 +62,11 @@ async fn a_program_of_4fd0f34_works() {
     let cluster = cluster().await;
     cluster.cli(&["bucket", "set", "carts", "--feed", "1h"]).await.exits(0);
     of_4fd0f34::run(&cluster.seeds(), PATIENCE).await.expect("the program works");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_program_of_b200b1e_works() {
+    let buckets = vec![BucketSpec::new("orders"), BucketSpec::new("reports")];
+    let cluster = TestCluster::start(ClusterSpec { buckets, ..spec(3) }).await;
+    of_b200b1e::run(&cluster.seeds(), PATIENCE).await.expect("the program works");
 }

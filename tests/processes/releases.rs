@@ -167,6 +167,11 @@ async fn directories_of_format_14_hold_everything() {
 }
 
 #[tokio::test]
+async fn directories_of_format_15_hold_everything() {
+    opens_whole("b200b1e", "127.81.15").await;
+}
+
+#[tokio::test]
 async fn a_backup_of_format_1_is_restored_whole() {
     is_restored_whole("81f9de0", &["./backups"]).await;
 }
@@ -175,11 +180,14 @@ async fn a_backup_of_format_1_is_restored_whole() {
 async fn a_backup_of_format_2_is_restored_whole() {
     is_restored_whole("fe43e6c", &["./backups"]).await;
     is_restored_whole("4fd0f34", &["./backups"]).await;
+    is_restored_whole("b200b1e", &["./backups"]).await;
 }
 
 #[tokio::test]
 async fn an_encrypted_backup_of_format_3_is_restored_whole() {
-    is_restored_whole("4fd0f34", &["./encrypted", "--identity", "./backup.key"]).await;
+    for release in ["4fd0f34", "b200b1e"] {
+        is_restored_whole(release, &["./encrypted", "--identity", "./backup.key"]).await;
+    }
 }
 
 async fn is_restored_whole(release: &'static str, source: &[&str]) {

@@ -15,7 +15,13 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "benchmarks"))
 from launcher import Launcher, seconds_until
 
 # Each release has a loopback network of its own, which no other test uses.
-NETWORKS = {"24db7df": "127.81.1", "81f9de0": "127.81.12", "fe43e6c": "127.81.13", "4fd0f34": "127.81.14"}
+NETWORKS = {
+    "24db7df": "127.81.1",
+    "81f9de0": "127.81.12",
+    "fe43e6c": "127.81.13",
+    "4fd0f34": "127.81.14",
+    "b200b1e": "127.81.15",
+}
 NODES, PORT = (1, 2, 3), 24600
 PATIENCE_SECONDS = 60
 BUCKETS = """
@@ -211,6 +217,20 @@ def write_format_14(cluster: Cluster) -> None:
     cluster.expect("a member that was counted as new is not new again", add, prints="1")
 
 
+def write_format_15(cluster: Cluster) -> None:
+    """What the fourth release did not have. The other functions, too, now write the index of names."""
+    cluster.run("node", "heal-after", "45m", "--config", "n1.toml")
+    healing = cluster.run("node", "heal-after", "--config", "n1.toml").strip()
+    cluster.expect("the time after which it heals", ["node", "heal-after", "--config", "./n1.toml"], prints=healing)
+    cluster.run("txn", "put ticket:1 sold 99years", "incr ticket:count", "append ticket:log sold")
+    cluster.has("a transaction with an expiry", "ticket:1", ["sold"])
+    names = ["ticket:1", "ticket:count", "ticket:log"]
+    cluster.holds("a short prefix", ["keys", "--prefix", "tick", "--level", "all"], lines=names)
+    for value in ("one", "two"):
+        cluster.run("put", "concurrent", value, "--concurrent", "--level", "all")
+    cluster.has("siblings without the mark of a plain put", "concurrent", ["one", "two"])
+
+
 def back_up(cluster: Cluster, targets: list[list[str]]) -> None:
     for value in ("before", "after"):
         cluster.run("put", "changes", value, "--level", "all")
@@ -282,6 +302,8 @@ def main(binary: Path, release: str, home: Path) -> None:
             write_format_14(cluster)
             subprocess.run([binary, "backup", "keygen", "backup.key"], cwd=home, check=True)
             backups.append(["encrypted", "--identity", "backup.key"])
+        if release == "b200b1e":
+            write_format_15(cluster)
         if has_backups:
             write_format_12(cluster)
             back_up(cluster, backups)
