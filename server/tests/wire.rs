@@ -1,8 +1,7 @@
 //! The bytes of every kind of message, frozen.
 //!
-//! A difference here is a change of the wire. `golden/wire.txt` is of version 18; `golden/wire-19.txt` and
-//! `golden/wire-20.txt` have what those versions add. All three are released, and never change.
-//! What version 21 adds is in `golden/wire-21.txt`; `QUORATE_WRITE_GOLDEN=1` writes that file anew.
+//! A difference here is a change of the wire. `golden/wire.txt` is of version 18; `golden/wire-19.txt` to
+//! `golden/wire-21.txt` have what those versions add. All four are released, and never change.
 
 #[path = "wire/activity.rs"]
 mod activity;

@@ -323,7 +323,7 @@ impl Options {
     pub(crate) fn old_version(&self) -> ProtocolVersion {
         let mut random = self.random_of("old binary", 0);
         if self.traffic == Traffic::Upgrade && random.chance(500) {
-            random.pick(&[ProtocolVersion::V19, ProtocolVersion::V20])
+            random.pick(&[ProtocolVersion::V19, ProtocolVersion::V20, ProtocolVersion::V21])
         } else {
             ProtocolVersion::OLDEST
         }

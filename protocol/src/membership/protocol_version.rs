@@ -33,11 +33,13 @@ impl ProtocolVersion {
     pub const V20: Self = Self(20);
     /// The protocol version of release 0.1.3.
     pub const V21: Self = Self(21);
+    /// The protocol version of release 0.1.4.
+    pub const V22: Self = Self(22);
 
     /// The oldest version that this binary speaks. Clients of this version are served for ever.
     pub const OLDEST: Self = Self::V18;
     /// The newest that this binary speaks.
-    pub const NEWEST: Self = Self::V21;
+    pub const NEWEST: Self = Self::V22;
 
     /// Whether this binary speaks this protocol version.
     #[must_use]

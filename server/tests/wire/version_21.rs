@@ -48,11 +48,7 @@ fn the_bytes_of_version_21_are_frozen() {
     messages(lines);
     offers(lines);
     packed_names(lines);
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-21.txt");
-    if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
-        std::fs::write(path, &lines).expect("the golden file can be written");
-    }
-    compare(lines, &std::fs::read_to_string(path).expect("the golden file is there"));
+    compare(lines, include_str!("../golden/wire-21.txt"));
 }
 
 fn messages(lines: &mut String) {

@@ -127,4 +127,13 @@ features! {
         /// Whether the layout omits the groups that no bucket uses.
         omits_unused_groups,
     }
+    V22 {
+        /// Whether the Redis port and `update` are linearizable where no weaker level is named.
+        has_linearizable_defaults else "The Redis port and `update` work at the bucket's level, by default `quorum`.",
+        /// Whether a read gives one value for siblings that plain puts have left, and fails for other siblings.
+        has_plain_values else "Plain puts that overlap leave siblings, and HTTP answers siblings with status 300.",
+        /// Whether each write with an idempotency key stores a receipt.
+        has_receipts else "An idempotency key of a single write is remembered for 10 seconds to 10 minutes. The same \
+            key with other content names another write.",
+    }
 }

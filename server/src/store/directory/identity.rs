@@ -23,14 +23,15 @@ use serde::{Deserialize, Serialize};
 use super::witness::Verdict;
 
 /// The newest format of the data directory.
-pub const FORMAT: u32 = 15;
+pub const FORMAT: u32 = 16;
 
 /// The formats that are opened as they are, each with the cluster version whose stored forms it may hold.
-const FORMATS: [(u32, ProtocolVersion); 4] = [
+const FORMATS: [(u32, ProtocolVersion); 5] = [
     (12, ProtocolVersion::V18),
     (13, ProtocolVersion::V19),
     (14, ProtocolVersion::V20),
-    (FORMAT, ProtocolVersion::V21),
+    (15, ProtocolVersion::V21),
+    (FORMAT, ProtocolVersion::V22),
 ];
 
 /// The format of a data directory that is marked with a version. None if this binary does not know the version.
