@@ -509,7 +509,7 @@ mod tests {
 
     fn record(n: u64) -> KeyRecord {
         let dot = Dot { actor: Actor::Node { node: NodeId(1), epoch: KeyEpoch(1) }, n };
-        let version = Version { body: Body::Value(Bytes::from_static(b"a")), hlc: Hlc(n), op: None };
+        let version = Version { body: Body::Value(Bytes::from_static(b"a")), hlc: Hlc(n), op: None, is_blind: false };
         KeyRecord { eventual: Siblings::delta(Context::empty(), dot, version), ..KeyRecord::default() }
     }
 

@@ -221,7 +221,8 @@ pub fn taking(reply: ReplicaReply, ours: Ballot, epoch: RingEpoch, options: Opti
         | ReplicaReply::Same
         | ReplicaReply::NothingNew
         | ReplicaReply::Recalled { .. }
-        | ReplicaReply::RecalledStored { .. } => return Taking::LeftOut,
+        | ReplicaReply::RecalledStored { .. }
+        | ReplicaReply::RecalledAll { .. } => return Taking::LeftOut,
     };
     let PaxosReply::View(view) = *reply else { return Taking::LeftOut };
     let is_chosen = is_chosen(view.accepted, view.decided, options);

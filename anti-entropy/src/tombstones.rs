@@ -415,7 +415,7 @@ mod tests {
     }
 
     fn written(seen: &Context, dot: Dot, body: Body) -> Siblings {
-        Siblings::delta(seen.clone(), dot, Version { body, hlc: Hlc(1), op: None })
+        Siblings::delta(seen.clone(), dot, Version { body, hlc: Hlc(1), op: None, is_blind: false })
     }
 
     fn value() -> Body {

@@ -172,6 +172,11 @@ impl Facts {
             || self.upgraded.is_some_and(|upgraded| upgraded < call)
     }
 
+    /// Whether every acknowledged retry of a strict write supersedes its earlier attempts, also one with a context.
+    pub fn all_retries_supersede(&self) -> bool {
+        self.cluster_version.is_none_or(|version| version >= 22)
+    }
+
     /// Returns the overlap promise of an operation: what eventual and linearizable operations owe each other by their
     /// levels.
     fn promise(&self, history: &History, operation: &Operation) -> overlap::Promise {

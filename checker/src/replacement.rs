@@ -12,8 +12,9 @@
 //! - *Upon the return of a write with a context*: only those of them are dead that it was `shown`.
 //! - *Upon a read, or the condition of a cas*: each value, or the absence, needs a write that was not dead at the call.
 //!
-//! **Exempt** writes never die and replace nothing: those outside the class, with an unknown outcome, vanished, retried
-//! with a context, among the `forgotten_retries`, or called before the cluster had version 20.
+//! **Exempt** writes never die and replace nothing: those outside the class, with an unknown outcome, vanished, or called
+//! before the cluster had version 20. So are, below version 22, those retried with a context and the
+//! `forgotten_retries`. From 22 on, the latter replace nothing but do die.
 //!
 //! A *case* is a read or cas that was called when something was dead. O(n log n) for each class.
 //!
@@ -87,12 +88,19 @@ impl Rules<'_> {
 
     /// Returns whether a write is held to the promise, provided that the write's level is.
     fn binds(self, index: usize) -> bool {
+        self.is_mortal(index) && !self.facts.forgotten_retries.contains(&index)
+    }
+
+    /// Returns whether later writes must replace a write. A retry whose earlier attempts were forgotten replaces
+    /// nothing, but from version 22 on it has heard of every attempt that was stored.
+    fn is_mortal(self, index: usize) -> bool {
         let write = &self.history.operations[index];
+        let (is_remembered, is_blind) =
+            (!self.facts.forgotten_retries.contains(&index), replaces_all(self.history, write));
         write.outcome == Outcome::Ok
             && self.facts.writes_replace_at(write.call)
             && !(self.allow.vanished)(index)
-            && !self.facts.forgotten_retries.contains(&index)
-            && (replaces_all(self.history, write) || !self.is_retried(index))
+            && (self.facts.all_retries_supersede() || (is_remembered && (is_blind || !self.is_retried(index))))
     }
 }
 
@@ -151,7 +159,10 @@ impl Lifetimes {
         for (index, write) in writes(key) {
             let next = replacing.get(replacing.partition_point(|(call, _)| *call <= end(write)));
             let deaths = next.map(|(_, death)| *death).into_iter().chain(by_context.get(&index).copied());
-            let death = deaths.min().filter(|_| binds(index)).unwrap_or(Death::Never);
+            let death = deaths
+                .min()
+                .filter(|_| class.has(key.history, write) && rules.is_mortal(index))
+                .unwrap_or(Death::Never);
             lifetimes.push(write.call, Lifetime { death, write: Some(index), value: write.action.written() });
         }
         lifetimes

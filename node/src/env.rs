@@ -54,8 +54,8 @@ pub trait Env: Clock + Network + Observer {
 pub trait Clock {
     /// The monotonic clock.
     fn now(&self) -> Tick;
-    /// This machine's wall clock, in milliseconds since 1970. It may be wrong, and jump.
-    fn wall_ms(&self) -> u64;
+    /// This machine's wall clock, in microseconds since 1970. It may be wrong, and jump.
+    fn wall_micros(&self) -> u64;
     /// Waits until a tick.
     fn sleep_until(&self, at: Tick) -> impl Future<Output = ()>;
     /// Lets other tasks of the process run.

@@ -121,8 +121,8 @@ impl fmt::Display for KeyEpoch {
 
 /// One of a key epoch's sequences of [announced](crate::quorum::announce) dots. Each series counts from 1.
 ///
-/// A write covers the unused dots of its series, and a retry treats a covered dot as replaced. So all puts and deletes
-/// of one series must read the same kind of quorum, and commands must not share that series.
+/// A write covers the unused dots of its series, and a blind retry treats a covered dot as replaced. So all blind puts
+/// and deletes of one series must read the same kind of quorum, and other writes must not share that series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Series(u8);
 
@@ -133,6 +133,8 @@ impl Series {
     pub const COMMANDS: Self = Self(2);
     /// Puts and deletes that read a majority in each region.
     pub const EACH_REGION: Self = Self(3);
+    /// Puts and deletes with a context. The dots are shown with the letter z.
+    pub const WITH_CONTEXT: Self = Self(26);
 
     /// Puts and deletes that read a majority in the key's region with this index.
     #[must_use]

@@ -113,6 +113,11 @@ pub enum MintRefusal {
     Behind,
     /// The write is a retried delete that cannot tell whether the values came after its first attempt.
     NotDeleted,
+    /// A retried put cannot tell whether it was applied, and the key was deleted after the put had been issued.
+    MayBeDeleted {
+        /// When the key was deleted, in milliseconds since 1970.
+        deleted_ms: u64,
+    },
     /// The local store cannot take the write.
     Store(Refusal),
 }

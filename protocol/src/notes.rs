@@ -60,6 +60,10 @@ marks! {
     RetryReapplied,
     /// No majority could report all earlier attempts to a retry.
     AttemptsForgotten,
+    /// A strict write was offered, to take one round trip.
+    WriteOffered,
+    /// All peers declined an offered write, which then took a second round.
+    WriteOfferDeclined,
     /// A write was answered as unknown, or a round was given up that may still be chosen.
     OutcomeUnknown,
     /// A level was refused because too few replicas were reachable.

@@ -57,6 +57,6 @@ pub struct Awkward {
     pub long_transactions: bool,
     /// A collection of two entries lies in pages, and every limit on them is tiny. All nodes must agree on this.
     pub tiny_pages: bool,
-    /// A proposer makes no offers, as while a replica is down.
+    /// Neither a proposer nor a strict write makes offers.
     pub never_offers: bool,
 }

@@ -17,6 +17,7 @@
 //!   Paxos versions pass.
 //! - *Upon a Paxos message*: see [`crate::paxos`].
 //! - *Upon `Announce`*: as upon a strict `Read`, but leave out what the coordinator has ([`crate::quorum::announce`]).
+//! - *Upon `Offer`*: as upon `Replicate` if the write fits the record, and otherwise as upon `Announce`.
 //!
 //! [`record`] defines the record, [`key`] its key in the store, and `minting` how a coordinator applies a write.
 //!
@@ -31,14 +32,15 @@ use std::fmt;
 use quorate_ring::RingEpoch;
 use serde::{Deserialize, Serialize};
 
-pub use self::minting::{Basis, Edit, Mint, Minted, Retry, Seen, TooManySiblings, mint, needs_fresh_epoch};
+pub use self::minting::{Basis, Edit, Mint, Minted, Minting, Retry, Seen, TooManySiblings, mint, needs_fresh_epoch};
+use crate::ProtocolVersion;
 use crate::defect::Defect;
 use crate::notes::{Mark, Notes};
 use crate::options::Options;
 use crate::paxos;
 use crate::paxos::acceptor::BallotUsedTwice;
 use crate::paxos::message::{PaxosReply, PaxosRequest};
-use crate::quorum::announce::{Announcement, Recalled};
+use crate::quorum::announce::{Announcement, Offer, Recalled, StoredAttempts};
 use crate::replica::record::{KeyRecord, PartitionRecord, Role, WriteMode};
 use crate::version::context::{Actor, Context, DOT_BYTES};
 use crate::version::siblings::Siblings;
@@ -88,6 +90,13 @@ pub enum ReplicaRequest {
         /// The context that the session has seen. It is empty if the session found no record of the key.
         seen: Context,
     },
+    /// `Announce`, and `Replicate` in the same message if the replica accepts the write. Since cluster version 22.
+    Offer {
+        /// Act only at this ring epoch.
+        epoch: RingEpoch,
+        /// The announcement and the write.
+        offer: Box<Offer>,
+    },
 }
 
 impl ReplicaRequest {
@@ -97,12 +106,27 @@ impl ReplicaRequest {
         matches!(self, Self::Read { strict: None } | Self::SessionRead { .. } | Self::Replicate { strict: None, .. })
     }
 
+    /// Returns the announcement that a replica must note.
+    #[must_use]
+    pub fn announcement(&self) -> Option<&Announcement> {
+        match self {
+            Self::Announce { write, .. } => Some(write),
+            Self::Offer { offer, .. } => Some(&offer.write),
+            _ => None,
+        }
+    }
+
+    /// Returns the request's start deadline, which the network must convert to the receiver's clock.
+    pub fn begin_by_mut(&mut self) -> Option<&mut u64> {
+        if let Self::Offer { offer, .. } = self { Some(&mut offer.begin_by) } else { None }
+    }
+
     /// Whether the request changes a record.
     #[must_use]
     pub fn is_mutation(&self) -> bool {
         match self {
             Self::Read { .. } | Self::QuorumRead { .. } | Self::SessionRead { .. } | Self::Announce { .. } => false,
-            Self::Replicate { .. } => true,
+            Self::Replicate { .. } | Self::Offer { .. } => true,
             Self::Paxos { request, .. } => request.is_mutation(),
         }
     }
@@ -112,7 +136,7 @@ impl ReplicaRequest {
     pub fn is_slow(&self) -> bool {
         match self {
             Self::Read { .. } | Self::QuorumRead { .. } | Self::SessionRead { .. } | Self::Announce { .. } => false,
-            Self::Replicate { .. } => true,
+            Self::Replicate { .. } | Self::Offer { .. } => true,
             Self::Paxos { request, .. } => request.proposal().is_some(),
         }
     }
@@ -125,6 +149,7 @@ impl ReplicaRequest {
             Self::SessionRead { seen } => seen.bytes(),
             Self::Announce { write, .. } => write.context.bytes() + 3 * DOT_BYTES,
             Self::Replicate { delta, .. } => delta.bytes(),
+            Self::Offer { offer, .. } => offer.write.context.bytes() + 3 * DOT_BYTES + offer.delta.bytes(),
             Self::Paxos { request, .. } => request.bytes(),
         }
     }
@@ -133,6 +158,7 @@ impl ReplicaRequest {
     fn reads_state(&self) -> bool {
         match self {
             Self::Read { .. } | Self::QuorumRead { .. } | Self::SessionRead { .. } | Self::Announce { .. } => true,
+            Self::Offer { .. } => true,
             Self::Paxos { request, .. } => !matches!(request, PaxosRequest::Accept { .. } | PaxosRequest::Learn { .. }),
             Self::Replicate { .. } => false,
         }
@@ -142,7 +168,10 @@ impl ReplicaRequest {
         match self {
             Self::Read { strict } | Self::Replicate { strict, .. } => *strict,
             Self::SessionRead { .. } | Self::Paxos { request: PaxosRequest::Learn { .. }, .. } => None,
-            Self::Paxos { epoch, .. } | Self::Announce { epoch, .. } | Self::QuorumRead { epoch, .. } => Some(*epoch),
+            Self::Paxos { epoch, .. }
+            | Self::Announce { epoch, .. }
+            | Self::Offer { epoch, .. }
+            | Self::QuorumRead { epoch, .. } => Some(*epoch),
         }
     }
 }
@@ -152,6 +181,7 @@ impl fmt::Display for ReplicaRequest {
         match self {
             Self::Read { .. } | Self::QuorumRead { .. } | Self::SessionRead { .. } => f.write_str("Read"),
             Self::Announce { write, .. } => write!(f, "Announce {}", write.dot),
+            Self::Offer { offer, .. } => write!(f, "Offer {} {}", offer.write.dot, offer.delta.context()),
             Self::Replicate { delta, .. } => write!(f, "Replicate {}", delta.context()),
             Self::Paxos { request, .. } => write!(f, "{request}"),
         }
@@ -202,6 +232,17 @@ pub enum ReplicaReply {
         recalled: Box<Recalled>,
         /// The recalled attempts include every attempt that the replica has stored within this many microseconds.
         stored_micros: u64,
+    },
+    /// The answer to the `Announce` of a retry, like `Recalled`. Since cluster version 22.
+    RecalledAll {
+        /// The versions that the coordinator lacks.
+        siblings: Siblings,
+        /// Whether `siblings` may lack a linearizable write.
+        is_undecided: bool,
+        /// The other attempts.
+        recalled: Box<Recalled>,
+        /// The attempts that the replica has stored.
+        stored: StoredAttempts,
     },
 }
 
@@ -279,11 +320,12 @@ impl ReplicaReply {
 
     /// The reply to an announcement, with what the replica remembers of the other attempts.
     #[must_use]
-    pub fn recalling(self, recalled: Recalled, stored_micros: Option<u64>) -> Self {
+    pub fn recalling(self, recalled: Recalled, stored: StoredAttempts, version: ProtocolVersion) -> Self {
         let is_undecided = matches!(self, Self::Undecided { .. });
         let (Self::State { siblings } | Self::Undecided { siblings }) = self else { return self };
         let recalled = Box::new(recalled);
-        match stored_micros {
+        match stored.micros {
+            _ if version.announces_all() => Self::RecalledAll { siblings, is_undecided, recalled, stored },
             Some(stored_micros) => Self::RecalledStored { siblings, is_undecided, recalled, stored_micros },
             None => Self::Recalled { siblings, is_undecided, recalled },
         }
@@ -294,7 +336,9 @@ impl ReplicaReply {
     pub fn bytes(&self) -> usize {
         match self {
             Self::State { siblings } | Self::Undecided { siblings } => siblings.bytes(),
-            Self::Recalled { siblings, recalled, .. } | Self::RecalledStored { siblings, recalled, .. } => {
+            Self::Recalled { siblings, recalled, .. }
+            | Self::RecalledStored { siblings, recalled, .. }
+            | Self::RecalledAll { siblings, recalled, .. } => {
                 siblings.bytes() + 2 * DOT_BYTES * recalled.attempts.len()
             }
             Self::Paxos(reply) => reply.bytes(),
@@ -309,7 +353,8 @@ impl fmt::Display for ReplicaReply {
             Self::State { siblings } => write!(f, "State {}", siblings.context()),
             Self::Undecided { siblings } => write!(f, "Undecided {}", siblings.context()),
             Self::Recalled { siblings, is_undecided, recalled }
-            | Self::RecalledStored { siblings, is_undecided, recalled, .. } => {
+            | Self::RecalledStored { siblings, is_undecided, recalled, .. }
+            | Self::RecalledAll { siblings, is_undecided, recalled, .. } => {
                 write!(f, "{}", Self::found(siblings.clone(), *is_undecided))?;
                 recalled.attempts.iter().try_for_each(|(dot, _)| write!(f, ", recalls {dot}"))
             }
@@ -346,25 +391,12 @@ pub fn apply(
         ReplicaRequest::Read { .. } | ReplicaRequest::QuorumRead { .. } | ReplicaRequest::SessionRead { .. } => {
             ReplicaReply::State { siblings: record.eventual.clone() }
         }
-        ReplicaRequest::Announce { write, .. } => {
-            let is_undecided = record.may_hide_write(options) && !options.has(Defect::WriteMissesChosen);
-            match write.lacking(&record.eventual) {
-                None if !is_undecided && !write.is_retry => ReplicaReply::NothingNew,
-                lacking => ReplicaReply::found(lacking.unwrap_or_default(), is_undecided),
-            }
+        ReplicaRequest::Offer { offer, .. } if offer.fits(record, options) => {
+            replicate(record, partition, &offer.delta, options, notes)
         }
-        ReplicaRequest::Replicate { delta, .. } => {
-            if !delta.is_well_formed() {
-                return ReplicaReply::Refused(Refusal::Malformed);
-            }
-            if partition.write_mode == WriteMode::LinOnly && !delta.is_written_by_paxos() {
-                return ReplicaReply::Refused(Refusal::LinOnly);
-            }
-            if !store(record, delta, options) {
-                notes.sometimes(Mark::RedundantReplicate);
-            }
-            ReplicaReply::Stored
-        }
+        ReplicaRequest::Offer { offer, .. } => announced(record, &offer.write, options),
+        ReplicaRequest::Announce { write, .. } => announced(record, write, options),
+        ReplicaRequest::Replicate { delta, .. } => replicate(record, partition, delta, options, notes),
         ReplicaRequest::Paxos { request, .. } => {
             match paxos::replica::apply(record, partition.past, request, options, notes) {
                 Ok(reply) => ReplicaReply::Paxos(Box::new(reply)),
@@ -372,6 +404,34 @@ pub fn apply(
             }
         }
     }
+}
+
+/// Answers an announcement with what its coordinator lacks.
+fn announced(record: &KeyRecord, write: &Announcement, options: Options) -> ReplicaReply {
+    let is_undecided = record.may_hide_write(options) && !options.has(Defect::WriteMissesChosen);
+    match write.lacking(&record.eventual) {
+        None if !is_undecided && !write.is_retry => ReplicaReply::NothingNew,
+        lacking => ReplicaReply::found(lacking.unwrap_or_default(), is_undecided),
+    }
+}
+
+fn replicate(
+    record: &mut KeyRecord,
+    partition: &PartitionRecord,
+    delta: &Siblings,
+    options: Options,
+    notes: &mut Notes,
+) -> ReplicaReply {
+    if !delta.is_well_formed() {
+        return ReplicaReply::Refused(Refusal::Malformed);
+    }
+    if partition.write_mode == WriteMode::LinOnly && !delta.is_written_by_paxos() {
+        return ReplicaReply::Refused(Refusal::LinOnly);
+    }
+    if !store(record, delta, options) {
+        notes.sometimes(Mark::RedundantReplicate);
+    }
+    ReplicaReply::Stored
 }
 
 /// Merges a delta in; returns true when that changed anything.

@@ -42,12 +42,17 @@ impl Clock {
 
     /// Milliseconds since 1970 by this machine's clock, wrong by the skew.
     pub(crate) fn wall_ms(&self) -> u64 {
+        self.wall_micros() / 1_000
+    }
+
+    /// The same time in microseconds.
+    pub(crate) fn wall_micros(&self) -> u64 {
         let since_epoch = match self.simulated {
             Some(at_start) => at_start + self.start.elapsed(),
             None => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
         };
-        let true_ms = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
-        true_ms.saturating_add_signed(self.skew_ms.load(Ordering::Relaxed))
+        let true_micros = u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX);
+        true_micros.saturating_add_signed(self.skew_ms.load(Ordering::Relaxed).saturating_mul(1_000))
     }
 
     /// Makes the wall clock wrong by `skew_ms`.

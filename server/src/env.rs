@@ -80,8 +80,8 @@ impl Clock for TokioEnv {
         self.clock.tick()
     }
 
-    fn wall_ms(&self) -> u64 {
-        self.clock.wall_ms()
+    fn wall_micros(&self) -> u64 {
+        self.clock.wall_micros()
     }
 
     async fn sleep_until(&self, at: Tick) {

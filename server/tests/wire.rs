@@ -2,6 +2,7 @@
 //!
 //! A difference here is a change of the wire. `golden/wire.txt` is of version 18; `golden/wire-19.txt` to
 //! `golden/wire-21.txt` have what those versions add. All four are released, and never change.
+//! What version 22 adds is in `golden/wire-22*.txt`; `QUORATE_WRITE_GOLDEN=1` writes those files anew.
 
 #[path = "wire/activity.rs"]
 mod activity;
@@ -9,6 +10,8 @@ mod activity;
 mod feed;
 #[path = "wire/version_21.rs"]
 mod version_21;
+#[path = "wire/version_22.rs"]
+mod version_22;
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -101,7 +104,7 @@ fn delta() -> Siblings {
     Siblings::delta(
         Context::empty(),
         dot(),
-        Version { body: Body::Value(Bytes::from_static(b"milk")), hlc: Hlc(77), op: Some(op()) },
+        Version { body: Body::Value(Bytes::from_static(b"milk")), hlc: Hlc(77), op: Some(op()), is_blind: false },
     )
 }
 
@@ -631,7 +634,7 @@ fn pages(lines: &mut String) {
             set.carry_new(pager);
             set
         };
-        WorkingSet::new(true, options).run(&|_| None, work).expect("it reads no page")
+        WorkingSet::new(ProtocolVersion::NEWEST, options).run(&|_| None, work).expect("it reads no page")
     };
     let (mut set, mut layers) = (paged(1), paged(1).merged(&paged(2)));
     let page = set.carried()[0].clone();

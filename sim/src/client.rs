@@ -17,7 +17,6 @@ use quorate_protocol::client::hedging::{Heard, HedgeBudget, Latency};
 use quorate_protocol::client::op_ids::{CONFIRM_MICROS, RequestSlots};
 use quorate_protocol::client::retry::{
     Alone, AttemptOptions, Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Nature, Sending, Trouble,
-    context_of_retry,
 };
 use quorate_protocol::client::unsettled::UnknownWrites;
 use quorate_protocol::notes::{Mark, Notes};
@@ -271,7 +270,7 @@ impl Client {
         };
         let nature = match &intent.what {
             Doing::Read => Nature::Read,
-            Doing::Write { seen, .. } => Nature::of_repeatable(intent.level.base(), seen),
+            Doing::Write { .. } => Nature::of_repeatable(intent.level.base()),
             Doing::Change { .. } | Doing::Settle(_) => Nature::Change,
         };
         let candidates = if env.via.is_empty() { self.candidates(env, intent) } else { env.via.clone() };
@@ -304,7 +303,11 @@ impl Client {
             shown,
             has_context: matches!(intent.what, Doing::Write { seen: WriteContext::Seen(_), .. }),
         };
-        env.recorder.begin(env.now, begun)
+        let index = env.recorder.begin(env.now, begun);
+        if matches!(&intent.what, Doing::Write { seen, .. } if *seen != WriteContext::Blind) {
+            env.recorder.not_blind.insert(index);
+        }
+        index
     }
 
     /// Home replicas first, in any order, then some others. At `linearizable` mostly the first home replica comes
@@ -465,8 +468,7 @@ impl Client {
                 }
                 env.recorder.retried(underway.index, in_all);
                 let write = mutation(session).write(*level, body.clone(), seen.clone());
-                let context = if attempt.is_retry() { context_of_retry(&write) } else { seen.clone() };
-                Request::Write(WriteRequest { begin_by: begin_by.map(|at| at.0), context, ..write })
+                Request::Write(WriteRequest { begin_by: begin_by.map(|at| at.0), ..write })
             }
             Doing::Change { change, .. } => {
                 env.recorder.retried(underway.index, attempt);
@@ -497,8 +499,14 @@ impl Client {
             self.unknown_writes.learn(key, op, outcome);
         }
         let ended = match (reply, what) {
-            (Reply::Read(ReadReply { siblings, context, token, .. }, _), _) => {
-                let values = values(&siblings);
+            (Reply::Read(ReadReply { siblings, context, token, .. }, held), _) => {
+                // The history says what was kept. `judge::blind` checks which of these values the reply has.
+                let all = held.with_overwritten();
+                let kept = Vec::from_iter(all.visible().into_iter().filter_map(|(_, it)| it.value().cloned()));
+                if kept.len() > 1 {
+                    env.recorder.chose(index, &values(&siblings));
+                }
+                let values = kept;
                 env.recorder.read(env.now, index, &values, token, opened(&context));
                 self.read.insert(*key, Known { context: Some(context), values, token });
                 Ended::Succeeded

@@ -108,6 +108,10 @@ pub(crate) enum Action {
     Alarm(Tick, Alarm),
     /// A write got its dot.
     Minted(MintRecord),
+    /// A write was drafted for an offer. The write counts only once a replica has stored it.
+    Drafted(MintRecord),
+    /// A replica has stored the offered write with this dot.
+    OfferStored(Key, Dot),
     /// The retry of a blind write has found all its earlier attempts, which had these dots.
     WroteBack(Key, OpId, Vec<Dot>),
     /// No majority remembers the earlier attempts of this retry.
@@ -501,13 +505,13 @@ impl Node {
 
     /// Returns the bounds of the cluster time that the node's process tells a client at this tick of the run.
     pub(crate) fn time_bounds(&self, run: Tick) -> Option<(u64, u64)> {
-        let now = Moment { tick: self.clock.shows(run), wall_ms: crate::clock::wall_ms(run, self.skew_ms) };
+        let now = Moment { tick: self.clock.shows(run), wall_micros: crate::clock::wall_ms(run, self.skew_ms) * 1_000 };
         self.process.executor.as_ref()?.node.time_bounds_at(now)
     }
 
     /// Returns the readings of the node's monotonic clock and wall clock.
     fn moment(&self, env: &Env<'_>) -> Moment {
-        Moment { tick: env.now, wall_ms: self.wall_ms(env) }
+        Moment { tick: env.now, wall_micros: self.wall_ms(env) * 1_000 }
     }
 
     fn send(&self, env: &mut Env<'_>, to: Address, payload: Payload) {

@@ -1,6 +1,7 @@
 //! The checks of a run's history: every promise of the levels in the history is tested by a checker that knows nothing
 //! of the store.
 
+mod blind;
 mod chain;
 pub(crate) mod expiry;
 mod lock;
@@ -143,7 +144,10 @@ pub(crate) fn judge(options: &Options, recorder: &mut Recorder, quiet: Nanos) ->
         disks_lost: recorder.disks_lost,
         repeated: Some(recorder.repeated.clone()),
         unsynced: unsynced(options),
-        cluster_version: (options.traffic == Traffic::Upgrade).then_some(options.old_version().0.into()),
+        cluster_version: (options.traffic == Traffic::Upgrade)
+            .then(|| options.old_version())
+            .or(options.version)
+            .map(|it| it.0.into()),
         beyond: Vec::new(),
         upgraded: recorder.upgraded.values().max().map(|at| recorder.nanos(*at)),
         forgotten_retries: recorder.unsure.clone(),
@@ -161,6 +165,7 @@ pub(crate) fn judge(options: &Options, recorder: &mut Recorder, quiet: Nanos) ->
     judged.violations.extend(findings.chain(collections(options, recorder)).map(|finding| told(history, finding)));
     judged.violations.extend(counters(options, recorder));
     judged.violations.extend(expired);
+    judged.violations.extend(blind::judge(recorder, &facts));
     judged.violations.extend(lock::judge(recorder));
     judged.violations.extend(chain::unseen(recorder, &facts));
     judged.violations.extend(chain::not_in_session(recorder));

@@ -265,7 +265,13 @@ impl Payload {
     /// Returns whether the network never duplicates this message. A sender that repeats a request marks it as a retry,
     /// as with a real connection.
     pub(crate) fn is_sent_once(&self) -> bool {
-        matches!(self, Self::Call { .. } | Self::Question(_, TaskRequest::Propose(_)) | Self::Heartbeat { .. })
+        matches!(
+            self,
+            Self::Call { .. }
+                | Self::Question(_, TaskRequest::Propose(_))
+                | Self::Heartbeat { .. }
+                | Self::Replica { request: ReplicaRequest::Offer { .. }, .. }
+        )
     }
 
     /// Returns whether nodes send this message unprompted, and so often that no trace shows it.
@@ -303,8 +309,17 @@ impl Payload {
 
     /// Returns the last moment at which an eventual write may begin, if the payload requests an eventual write.
     pub(crate) fn begin_by(&mut self) -> Option<&mut u64> {
-        let Self::Call { request, .. } = self else { return None };
-        if let Request::Write(write) = &mut **request { write.begin_by.as_mut() } else { None }
+        match self {
+            Self::Call { request, .. } => {
+                if let Request::Write(write) = &mut **request {
+                    write.begin_by.as_mut()
+                } else {
+                    None
+                }
+            }
+            Self::Replica { request, .. } => request.begin_by_mut(),
+            _ => None,
+        }
     }
 }
 

@@ -173,6 +173,8 @@ pub struct Options {
     pub core: CoreOptions,
     /// Whether the run leaves nothing to chance: every draw during the run takes the lowest number.
     pub(crate) is_scripted: bool,
+    /// The cluster version of a script, if that is not the newest.
+    pub(crate) version: Option<ProtocolVersion>,
 }
 
 impl Options {
@@ -247,6 +249,7 @@ impl Options {
             client: ClientOptions { stay: variant == Variant::Edges, ..client(seed, traffic, &node) },
             core: CoreOptions { defect: limits.defect, awkward, ..CoreOptions::default() },
             is_scripted: false,
+            version: None,
             faults,
             limits,
         };

@@ -66,6 +66,10 @@ pub(crate) struct Recorder {
     increments: BTreeMap<Index, (Key, OpId)>,
     /// The operations that are a compare-and-set by version.
     by_version: BTreeSet<Index>,
+    /// The eventual writes that have a context, or ask to stay beside all others.
+    pub(crate) not_blind: BTreeSet<Index>,
+    /// The reads that have found several live values, each with the values that its reply had.
+    pub(crate) chosen: Vec<(Index, Vec<ValueId>)>,
     /// The contexts of the answers to reads and to linearizable changes.
     pub(crate) answered: Vec<(Index, Context)>,
     /// Linearizable changes that are missing in their session afterwards, each with its dot.
@@ -288,6 +292,29 @@ impl Recorder {
         if !detail.dots.contains(&dot) {
             detail.dots = detail.dots.iter().copied().chain([dot]).collect();
         }
+    }
+
+    /// Records which of several live values the reply to a read had.
+    pub(crate) fn chose(&mut self, index: Index, values: &[Bytes]) {
+        let values = values.iter().map(|value| self.value(value)).collect();
+        self.chosen.push((index, values));
+    }
+
+    /// Returns the values of the blind puts that a blind put's value overwrites without having replaced them.
+    pub(crate) fn overwritten_by(&self, value: ValueId) -> BTreeSet<ValueId> {
+        let is_blind = |value: ValueId| {
+            let put = self.history.operations.iter().position(|it| it.action == Action::Write { value });
+            put.is_some_and(|index| !self.not_blind.contains(&index))
+        };
+        let mut older = BTreeSet::new();
+        for dots in self.dots.values() {
+            for newer in dots.iter().filter(|it| it.value == Some(value)) {
+                let stays = |it: &&Given| (it.hlc, it.dot) < (newer.hlc, newer.dot) && !newer.context.covers(it.dot);
+                older.extend(dots.iter().filter(stays).filter_map(|it| it.value));
+            }
+        }
+        older.retain(|it| *it != value && is_blind(*it) && is_blind(value));
+        older
     }
 
     pub(crate) fn retried_unsure(&mut self, op: &OpId) {

@@ -5,7 +5,9 @@
 //!
 //! - `cluster nodes=3 replicas=3`: comes first; `session=c1` lets a client keep a session, `bug=NAME` plants a defect,
 //!   `bucket=mixed` or `bucket=lin_only` takes linearizable operations, `state-bytes=900` makes its state no larger,
-//!   `movable` lets keys get other homes, `fallback-keys=1` lets a fallback go on with its run of dots.
+//!   `movable` lets keys get other homes, `fallback-keys=1` lets a fallback go on with its run of dots,
+//!   `offers` lets writes and proposers make offers. With `version=21` the upgrade to 22 is not finalised, so a strict
+//!   write with a context has one round and no announcement.
 //! - `put c1 k1 v1 level=quorum via=n1,n2`: lets a client write, at these coordinators first to last, and waits for its
 //!   end.
 //! - `put .. ttl=500ms`: the same; the value expires after that time.

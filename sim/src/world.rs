@@ -41,7 +41,7 @@ use quorate_protocol::notes::Notes;
 use quorate_protocol::paxos::{Ballot, Token};
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{BucketProperties, Context, Level, ProtocolVersion, Tick};
+use quorate_protocol::{BucketProperties, Context, Dot, Level, ProtocolVersion, Tick};
 use quorate_ring::{Member, NodeId, Partitions, PlacementTable, PreferenceList, RingEpoch, RingSpec, Weight};
 
 use self::agenda::Agenda;
@@ -57,7 +57,7 @@ use crate::census::{Census, Sight};
 use crate::client::{Client, ClientAction, ClientAlarm, ClientEnv, Ended, Intent};
 use crate::clock::Monotonic;
 use crate::disk::Disk;
-use crate::driver::{Action, Alarm, EPOCH, Env, Node, State, Waiter};
+use crate::driver::{Action, Alarm, EPOCH, Env, MintRecord, Node, State, Waiter};
 use crate::fault::{ActiveFault, Episode, FaultKind, Strike, off_ms};
 use crate::judge::Violation;
 use crate::judge::expiry::EXPIRY_OFF_MS;
@@ -156,6 +156,8 @@ pub(crate) struct World {
     calls: BTreeMap<NodeId, BTreeSet<(u8, Call)>>,
     /// The bounds on the clock of the node at the other end of each connection.
     far_clocks: BTreeMap<(Address, NodeId), RemoteClock>,
+    /// The offered writes that no replica has stored.
+    drafts: BTreeMap<(Key, Dot), MintRecord>,
     clock_random: Random,
     node_random: ByNode<Random>,
     /// For each node, the random stream that decides the effects of faults.
@@ -194,6 +196,7 @@ impl World {
         let mut clock_random = options.random_of("clocks", 0);
         let version =
             if options.beginning() == Beginning::Old { options.old_version() } else { ProtocolVersion::NEWEST };
+        let version = options.version.unwrap_or(version);
         let layout = Arc::new(first_layout(&options, founders).founded_at(version));
         let homes = Key::all(&options).map(|key| key.placed(&layout).homes.clone()).collect();
         let mut clock = || Monotonic::draw(&mut clock_random, options.node.drift_ppm_max);
@@ -222,6 +225,7 @@ impl World {
             empty: BTreeMap::new(),
             calls: BTreeMap::new(),
             far_clocks: BTreeMap::new(),
+            drafts: BTreeMap::new(),
             clock_random,
             node_random: names.iter().map(|node| (*node, options.random_of("node", node.0))).collect(),
             fault_random: names.iter().map(|node| (*node, options.random_of("crash", node.0))).collect(),
@@ -473,11 +477,11 @@ impl World {
                 Action::Alarm(at, alarm) => self.schedule(clock.when(at), Event::Node { identity, alarm }),
                 Action::Minted(minted) => {
                     self.trace.say(self.now, format_args!("{node} gives {} to {}", minted.dot, minted.key));
-                    self.recorder.minted(&minted);
-                    minted.op.filter(|_| self.nodes[&node].is_quarantined()).inspect(|op| self.recorder.may_vanish(op));
-                    if self.options.traffic == Traffic::Types {
-                        self.tellers.books.borrow_mut().types.minted.push(minted);
-                    }
+                    self.minted(node, minted);
+                }
+                Action::Drafted(draft) => _ = self.drafts.insert((draft.key, draft.dot), draft),
+                Action::OfferStored(key, dot) => {
+                    self.drafts.remove(&(key, dot)).into_iter().for_each(|draft| self.minted(node, draft));
                 }
                 Action::WroteBack(key, op, earlier) => self.recorder.wrote_back(key, &op, &earlier),
                 Action::ReadRolledBack(key) => self.recorder.read_rolled_back(key),
@@ -592,6 +596,15 @@ impl World {
                     }
                 }
             }
+        }
+    }
+
+    /// Records a write that a node has stored first.
+    fn minted(&mut self, node: NodeId, minted: MintRecord) {
+        self.recorder.minted(&minted);
+        minted.op.filter(|_| self.nodes[&node].is_quarantined()).inspect(|op| self.recorder.may_vanish(op));
+        if self.options.traffic == Traffic::Types {
+            self.tellers.books.borrow_mut().types.minted.push(minted);
         }
     }
 

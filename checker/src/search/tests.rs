@@ -105,7 +105,7 @@ fn get(numbers: &[u32], call: Nanos, end: Nanos) -> Task<MultiValueOperation> {
 use crate::history::Seen;
 
 fn holds(tasks: &[Task<MultiValueOperation>]) -> bool {
-    match decide(&MultiValue, tasks, 10_000) {
+    match decide(&MultiValue::default(), tasks, 10_000) {
         Answer::Linearizable { .. } => true,
         Answer::Violation { .. } => false,
         Answer::Undecided(why) => panic!("{why:?}"),
@@ -144,13 +144,16 @@ fn deletes_that_may_have_happened_are_tried_in_one_order() {
         tasks.push(task(MultiValueOperation::Put(value(round)), at, at + 1));
         tasks.push(get(&[], at + 2, at + 3));
     }
-    assert!(matches!(decide(&MultiValue, &tasks, 1_000), Answer::Linearizable { .. }));
+    assert!(matches!(decide(&MultiValue::default(), &tasks, 1_000), Answer::Linearizable { .. }));
     tasks.push(task(MultiValueOperation::Put(value(20)), 300, 301));
     tasks.push(get(&[], 302, 303));
-    assert!(matches!(decide(&MultiValue, &tasks, 1_000), Answer::Violation { .. }), "there are not that many deletes");
+    assert!(
+        matches!(decide(&MultiValue::default(), &tasks, 1_000), Answer::Violation { .. }),
+        "there are not that many deletes"
+    );
     let unseen = (0..20).map(|number| task(MultiValueOperation::Put(value(100 + number)), 0, None));
     let all: Vec<Task<MultiValueOperation>> = tasks.iter().cloned().chain(unseen).collect();
-    assert_eq!(noticed(&MultiValue, &all), (0..tasks.len()).collect::<Vec<_>>());
+    assert_eq!(noticed(&MultiValue::default(), &all), (0..tasks.len()).collect::<Vec<_>>());
 }
 
 #[test]

@@ -11,8 +11,12 @@
 //! Those values are *uncertain* until another write replaces them: they may show or not. [`crate::replacement`] checks
 //! them.
 //!
+//! Of the live values of blind puts a store may show only one.
+//!
 //! Real time orders everything, except two eventual writes: neither coordinator need have heard of the other. And an
 //! eventual write that was not acknowledged by a strict quorum has no end: nobody knows when, or whether, it arrives.
+
+use std::collections::BTreeSet;
 
 use crate::history::{Seen, ValueId};
 use crate::search::Specification;
@@ -74,8 +78,10 @@ impl Siblings {
             .joined_by(value, &[])
     }
 
-    fn may_show(&self, seen: &Seen) -> bool {
-        self.live.iter().filter(|live| !self.uncertain.contains(live) || seen.values().contains(live)).eq(seen.values())
+    fn may_show(&self, seen: &Seen, blind: &BTreeSet<ValueId>) -> bool {
+        let shows_blind = seen.values().iter().any(|value| blind.contains(value));
+        let may_lack = |live: &ValueId| self.uncertain.contains(live) || (shows_blind && blind.contains(live));
+        self.live.iter().filter(|live| !may_lack(live) || seen.values().contains(live)).eq(seen.values())
     }
 
     fn may_put(&self, value: Option<ValueId>) -> bool {
@@ -84,8 +90,11 @@ impl Siblings {
 }
 
 /// The specification; every key begins with nothing.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct MultiValue;
+#[derive(Clone, Debug, Default)]
+pub struct MultiValue {
+    /// The values that were put without a context or a condition.
+    pub blind: BTreeSet<ValueId>,
+}
 
 impl Specification for MultiValue {
     type State = Siblings;
@@ -99,9 +108,11 @@ impl Specification for MultiValue {
 
     fn apply(&self, state: &Siblings, operation: &MultiValueOperation) -> Option<Siblings> {
         match operation {
-            MultiValueOperation::Read(seen) => state.may_show(seen).then(|| state.clone()),
+            MultiValueOperation::Read(seen) => state.may_show(seen, &self.blind).then(|| state.clone()),
             MultiValueOperation::Put(value) => state.replaced_by(*value),
-            MultiValueOperation::Cas { expect, value } if state.may_show(expect) => state.replaced_by(Some(*value)),
+            MultiValueOperation::Cas { expect, value } if state.may_show(expect, &self.blind) => {
+                state.replaced_by(Some(*value))
+            }
             MultiValueOperation::Cas { .. } => None,
             MultiValueOperation::Other(not) => {
                 (state.live != not.values() || !state.uncertain.is_empty()).then(|| state.clone())

@@ -8,6 +8,7 @@ use crate::by_key::{ByKey, KeyHistory};
 use crate::history::{Action, History, KeyId, Operation, Outcome, ValueId};
 use crate::level::{Promise, reads_before_writing, split_session};
 use crate::register::{Checker, Exact};
+use crate::replacement::replaces_all;
 use crate::search::{Answer, Budget, Exhausted, Specification, Task, noticed, search, shrink};
 use crate::specification::multi_value::{MultiValue, MultiValueOperation};
 use crate::specification::register::{Held, Register, RegisterOperation};
@@ -127,9 +128,11 @@ impl Key<'_> {
             };
             tasks.extend(self.eventual_tries(operation, covered).map(|task| (at, task)));
         }
+        let puts = self.operations().filter(|(_, it)| matches!(it.action, Action::Write { .. }));
+        let blind = puts.filter(|(_, it)| replaces_all(self.history, it)).filter_map(|(_, it)| it.action.written());
         match ambiguous_cover(&tasks) {
             Some(write) => Verdict::Undecided(Undecided::CoversAmbiguous { write }),
-            None => self.decide(&MultiValue, only_noticed(tasks), budget),
+            None => self.decide(&MultiValue { blind: blind.collect() }, only_noticed(tasks), budget),
         }
     }
 
@@ -237,7 +240,7 @@ fn was_refused(operation: &Operation) -> bool {
 /// Removes the writes of unknown outcome that no operation which took effect can have noticed.
 fn only_noticed(tasks: Vec<(usize, Task<MultiValueOperation>)>) -> Vec<(usize, Task<MultiValueOperation>)> {
     let (positions, tasks): (Vec<usize>, Vec<Task<MultiValueOperation>>) = tasks.into_iter().unzip();
-    let kept = noticed(&MultiValue, &tasks);
+    let kept = noticed(&MultiValue::default(), &tasks);
     kept.into_iter().map(|at| (positions[at], tasks[at].clone())).collect()
 }
 

@@ -144,8 +144,8 @@ fn the_search_agrees_with_brute_force_on_siblings() {
     for number in 0..HISTORIES / 6 {
         let seed = SEED + (number << 32);
         let tasks = siblings(&mut Random::new(seed));
-        let expected = brute::has_order(&MultiValue, &tasks);
-        let answer = search(&MultiValue, &tasks, &mut Budget { states: 100_000, keep_going: &mut || true });
+        let expected = brute::has_order(&MultiValue::default(), &tasks);
+        let answer = search(&MultiValue::default(), &tasks, &mut Budget { states: 100_000, keep_going: &mut || true });
         assert_eq!(matches!(answer, Answer::Linearizable { .. }), expected, "seed {seed}: {answer:?} {tasks:?}");
         counts.linearizable += u64::from(expected);
         counts.violations += u64::from(!expected);

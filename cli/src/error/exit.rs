@@ -20,7 +20,7 @@ pub(crate) enum Exit {
     NotFound = 3,
     /// A cas or a transaction found another value than it expected.
     CasConflict = 4,
-    /// The key has several values, and `--fail-on-siblings` or `--output raw` was given.
+    /// The key has several values, and the command was to print one, or `--fail-on-siblings` was given.
     Siblings = 5,
     /// Too few replicas could be reached for the level. The operation was not applied and will not be.
     Unavailable = 6,
@@ -63,7 +63,7 @@ impl Exit {
             Self::Usage => "usage: wrong command line, key, level, context or file; nothing was sent",
             Self::NotFound => "key not found",
             Self::CasConflict => "cas conflict: something else was there than expected; nothing was changed",
-            Self::Siblings => "several siblings (with --fail-on-siblings, or --output raw)",
+            Self::Siblings => "the key has siblings, so no single value",
             Self::Unavailable => "unavailable, and not applied",
             Self::Unknown => "outcome unknown",
             Self::Undecided => "undecided within the limit, or nothing to judge (check)",

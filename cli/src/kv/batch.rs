@@ -80,7 +80,7 @@ pub(crate) async fn mget(command: &Mget, globals: &Globals) -> Result<Exit, CliE
         match globals.output {
             Output::Json => lines.json(&ReadFields::new(bucket.name(), &read))?,
             _ if exit == Exit::NotFound => output::note(format_args!("{} has no value", KeyText(read.key()))),
-            Output::Table | Output::Raw => lines.values(&read)?,
+            Output::Table | Output::Raw => return lines.value(&read),
         }
         Ok(exit)
     })

@@ -10,7 +10,7 @@ use quorate_text::Limits;
 use serde::Serialize;
 
 use super::scan::Lines;
-use super::watch::{note_outage, prefix_of, print_text};
+use super::watch::{note_outage, prefix_of};
 use crate::args::globals::{Globals, Output, connect};
 use crate::bulk::resume::replace;
 use crate::error::CliError;
@@ -122,7 +122,11 @@ pub(crate) async fn feed(command: &FeedCommand, globals: &Globals) -> Result<Exi
                  `reset` and `listed` of --output json",
             );
         }
-        print(&page, &mut lines, globals.output).map_err(|source| CliError::Stdout { source })?;
+        let exit = print(&page, &mut lines, globals.output).map_err(|source| CliError::Stdout { source })?;
+        if exit != Exit::Ok {
+            // The cursor stays, so the next run gets the key again.
+            return Ok(exit);
+        }
         if let Some(path) = &command.cursor {
             let saved = replace(path, format!("{}\n", page.cursor).as_bytes());
             saved.map_err(|source| CliError::Unwritable { path: path.clone(), source })?;
@@ -148,10 +152,11 @@ fn load(path: &Path) -> Result<Option<Cursor>, CliError> {
     }
 }
 
-fn print(page: &FeedPage, lines: &mut Lines, output: Output) -> io::Result<()> {
+fn print(page: &FeedPage, lines: &mut Lines, output: Output) -> io::Result<Exit> {
+    let mut exit = Exit::Ok;
     for event in &page.events {
         match event {
-            FeedEvent::Key(_, read) if output != Output::Json => print_text(read, lines)?,
+            FeedEvent::Key(_, read) if output != Output::Json => exit = exit.max(lines.change(read)?),
             FeedEvent::TooLarge(_, key) if output != Output::Json => output::note(format_args!(
                 "warning: left out \"{}\": no read can return its siblings until a put replaces them",
                 key.escape_ascii()
@@ -171,5 +176,5 @@ fn print(page: &FeedPage, lines: &mut Lines, output: Output) -> io::Result<()> {
         let behind_ms = page.behind.map(|it| it.as_millis() as u64);
         lines.json(&Line::Cursor { cursor: page.cursor.to_string(), up_to_date: page.is_up_to_date, behind_ms })?;
     }
-    lines.flush()
+    lines.flush().map(|()| exit)
 }

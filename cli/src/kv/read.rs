@@ -16,7 +16,8 @@ use crate::output::{self, Columns};
 
 /// Print a key's value.
 ///
-/// If the key has siblings (concurrent values), it prints all of them.
+/// If the key has siblings (values of writes that had not seen each other), it prints no value and ends with 5.
+/// `siblings` and `--output json` list them.
 ///
 /// Into a file or a pipe the value goes byte for byte, without a line feed behind it: `get KEY > FILE` makes the file
 /// that was put, and `$(quorate get KEY)` is the text.
@@ -25,7 +26,7 @@ pub(crate) struct Get {
     #[command(flatten)]
     target: Target,
 
-    /// Exit with 5 if the key has several values.
+    /// Exit with 5 if the key has several values, also with --output json.
     #[arg(long)]
     fail_on_siblings: bool,
 
@@ -56,6 +57,7 @@ pub(crate) async fn get(command: &Get, globals: &Globals) -> Result<Exit, CliErr
     let printed = match globals.output {
         Output::Json => print_json(&prepared, &read),
         Output::Raw => print_single(&read),
+        Output::Table if read.siblings().len() > 1 => Ok(()),
         Output::Table if read.outline().is_some() || read.siblings().iter().any(|it| it.collection().is_some()) => {
             read.siblings().iter().map(super::value_line).try_for_each(output::print)
         }
@@ -66,7 +68,7 @@ pub(crate) async fn get(command: &Get, globals: &Globals) -> Result<Exit, CliErr
         read.token().filter(|_| command.pin).inspect(|token| output::note(format_args!("token {token}")));
     }
     prepared
-        .end("read", printed, exit(read.siblings().len(), command.fail_on_siblings || globals.output == Output::Raw))
+        .end("read", printed, exit(read.siblings().len(), command.fail_on_siblings || globals.output != Output::Json))
         .await
 }
 
@@ -154,14 +156,16 @@ impl std::fmt::Display for Version<'_> {
     }
 }
 
-fn note_unusual(read: &Read) {
+/// Says why a read has no value to print, if it has none.
+pub(super) fn note_unusual(read: &Read) {
     let key = KeyText(read.key());
     match read.siblings().len() {
         0 => output::note(format_args!("{key} has no value")),
         1 => {}
         count => {
             output::note(format_args!(
-                "{key} has {count} siblings, left by writes that had not seen each other; replace them all with"
+                "{key} has {count} siblings, left by writes that had not seen each other; `quorate siblings` and \
+                 `--output json` show them; replace them all with"
             ));
             match read.token() {
                 Some(token) => output::note(format_args!("quorate cas {key} --expect token:{token} --set VALUE")),

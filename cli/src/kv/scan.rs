@@ -30,8 +30,9 @@ use crate::output::text::{InvalidInput, Shown, from_base64, text_or_base64};
 
 /// List keys and values, in byte order.
 ///
-/// Each line is a key, a tab and a value; a key with several values has a line for each. Every key that was there all
-/// along is found once. A scan is no snapshot: each key is read when the scan comes to it.
+/// Each line is a key, a tab and a value. A key with siblings has no line, and the command then ends with 5; only
+/// `--output json` lists siblings. Every key that was there all along is found once. A scan is no snapshot: each
+/// key is read when the scan comes to it.
 ///
 /// A key or value with a tab or a line break is escaped, as by `dump`. With `--output raw` values keep their bytes.
 ///
@@ -166,8 +167,8 @@ pub(crate) async fn scan(command: &Scan, globals: &Globals) -> Result<Exit, CliE
     let (_client, bucket) = command.which.bucket(globals).await?;
     let found = wanted.of(bucket.scan()).stream();
     let line = |read: &Read, lines: &mut Lines| match globals.output {
-        Output::Json => lines.json(&ScanFields::new(read)),
-        Output::Table | Output::Raw => lines.values(read),
+        Output::Json => lines.json(&ScanFields::new(read)).map(|()| Exit::Ok),
+        Output::Table | Output::Raw => lines.value(read),
     };
     print(found, &wanted, globals.output, Read::key, line).await
 }
@@ -177,12 +178,13 @@ pub(crate) async fn keys(command: &Keys, globals: &Globals) -> Result<Exit, CliE
     let wanted = command.which.wanted(Some(&command.part))?;
     let (_client, bucket) = command.which.bucket(globals).await?;
     if command.sizes {
-        return print(wanted.of(bucket.scan()).stream(), &wanted, globals.output, Read::key, with_size).await;
+        let line = |read: &Read, lines: &mut Lines| with_size(read, lines).map(|()| Exit::Ok);
+        return print(wanted.of(bucket.scan()).stream(), &wanted, globals.output, Read::key, line).await;
     }
     let found = wanted.of(bucket.keys()).stream();
     let line = |key: &Bytes, lines: &mut Lines| match globals.output {
-        Output::Json => lines.json(&KeyFields::new(key)),
-        Output::Table | Output::Raw => lines.text(&[key]),
+        Output::Json => lines.json(&KeyFields::new(key)).map(|()| Exit::Ok),
+        Output::Table | Output::Raw => lines.text(&[key]).map(|()| Exit::Ok),
     };
     print(found, &wanted, globals.output, |key| key, line).await
 }
@@ -245,9 +247,22 @@ impl Lines {
         self.out.write_all(b"\n")
     }
 
-    /// Prints a line for each value of a key.
-    pub(super) fn values(&mut self, read: &Read) -> io::Result<()> {
-        read.siblings().iter().try_for_each(|sibling| self.text(&[read.key(), &super::readable(sibling)]))
+    /// Prints a key with its value. Siblings get a note instead, since a line would pass for the key's value.
+    pub(super) fn value(&mut self, read: &Read) -> io::Result<Exit> {
+        match read.siblings() {
+            [] => Ok(Exit::Ok),
+            [only] => self.text(&[read.key(), &super::readable(only)]).map(|()| Exit::Ok),
+            _ => self.flush().inspect(|()| super::read::note_unusual(read)).map(|()| Exit::Siblings),
+        }
+    }
+
+    /// Prints a change: the key with its value, or the key alone if it has none. Returns another code than `Exit::Ok`
+    /// if the command must end, because the program that reads the lines would miss the change.
+    pub(super) fn change(&mut self, read: &Read) -> io::Result<Exit> {
+        if read.siblings().is_empty() {
+            return self.text(&[read.key()]).map(|()| Exit::Ok);
+        }
+        self.value(read).map(|exit| if self.to_terminal { Exit::Ok } else { exit })
     }
 
     pub(super) fn json(&mut self, object: &impl Serialize) -> io::Result<()> {
@@ -264,7 +279,7 @@ async fn print<T>(
     wanted: &Wanted,
     output: Output,
     key_of: fn(&T) -> &Bytes,
-    line: impl Fn(&T, &mut Lines) -> io::Result<()>,
+    line: impl Fn(&T, &mut Lines) -> io::Result<Exit>,
 ) -> Result<Exit, CliError> {
     let mut lines = Lines::new(output);
     let (mut printed, mut last, mut is_cut, mut exit, mut failed) = (0, None, false, Exit::Ok, None);
@@ -281,15 +296,14 @@ async fn print<T>(
                 written
             }
             Err(error) if error.operation().verb == Verb::Get => {
-                exit = exit_of(&error);
-                failed_key(&error, output, &mut lines)
+                failed_key(&error, output, &mut lines).map(|()| exit_of(&error))
             }
             Err(error) => {
                 failed = Some(error);
                 break;
             }
         };
-        written.map_err(|source| CliError::Stdout { source })?;
+        exit = exit.max(written.map_err(|source| CliError::Stdout { source })?);
     }
     lines.flush().map_err(|source| CliError::Stdout { source })?;
     if let Some(last) = last.filter(|_| is_cut || failed.is_some()) {

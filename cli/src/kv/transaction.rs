@@ -188,6 +188,7 @@ fn steps_of_stdin() -> Result<Vec<Step>, CliError> {
 pub(crate) async fn txn(command: TxnCommand, globals: &Globals) -> Result<Exit, CliError> {
     let TxnCommand { steps, bucket, retry, outcome, no_wait } = command;
     let steps = if steps.is_empty() { steps_of_stdin()? } else { steps };
+    let only_reads = steps.iter().all(|step| matches!(step, Step::Key(_, Action::Get)));
     let unsent = if retry.or(outcome).is_some() { Outcome::Unknown } else { Outcome::NotApplied };
     let client = connect(globals, Some(unsent)).await?;
     let (commit, keys) = built(&client.bucket(bucket.as_str()), steps).map_err(CliError::usage)?;
@@ -209,11 +210,13 @@ pub(crate) async fn txn(command: TxnCommand, globals: &Globals) -> Result<Exit, 
     }
     let committed = retry.into_iter().fold(commit, Commit::retry).await.map_err(failed)?;
     let answers = Answers { committed, keys };
+    let has_siblings = answers.each().any(|(committed, _, key)| committed.siblings(key).is_some_and(|it| it.len() > 1));
     match globals.output {
         Output::Json => output::print_json(&answers.fields())?,
         Output::Table | Output::Raw => output::print(answers)?,
     }
-    Ok(Exit::Ok)
+    // After a write, any other code than 0 would say that the write has failed.
+    Ok(if has_siblings && only_reads && globals.output != Output::Json { Exit::Siblings } else { Exit::Ok })
 }
 
 /// Runs `snapshot`.
@@ -294,9 +297,8 @@ impl fmt::Display for Answers {
             let result = match (committed.number(key), committed.siblings(key)) {
                 (Some(number), _) => number.to_string(),
                 (_, Some([])) => "(no value)".to_owned(),
-                (_, Some(siblings)) => {
-                    siblings.iter().map(|it| OneLine(&super::readable(it)).to_string()).collect::<Vec<_>>().join(" + ")
-                }
+                (_, Some([only])) => OneLine(&super::readable(only)).to_string(),
+                (_, Some(siblings)) => format!("({} siblings)", siblings.len()),
                 (None, None) => "ok".to_owned(),
             };
             table.row([

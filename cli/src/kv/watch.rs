@@ -132,7 +132,10 @@ pub(crate) async fn watch(command: &WatchCommand, globals: &Globals) -> Result<E
         };
         match update {
             Some(Update::Key(read)) => {
-                print(&read, &mut lines, globals.output)?;
+                let exit = print(&read, &mut lines, globals.output)?;
+                if exit != Exit::Ok {
+                    return Ok(exit);
+                }
                 (left, is_saved) = (left.map(|left| left - 1), false);
             }
             Some(Update::UpToDate) if command.once => break,
@@ -155,20 +158,15 @@ pub(super) fn note_outage(error: &quorate_client::Error) {
     output::note(format_args!("warning: cannot know whether keys have changed; still trying: {error}"));
 }
 
-/// A line for each value, or the key alone if it has none.
-pub(super) fn print_text(read: &Read, lines: &mut Lines) -> std::io::Result<()> {
-    if read.siblings().is_empty() { lines.text(&[read.key()]) } else { lines.values(read) }
-}
-
-fn print(read: &Read, lines: &mut Lines, output: Output) -> Result<(), CliError> {
+fn print(read: &Read, lines: &mut Lines, output: Output) -> Result<Exit, CliError> {
     let printed = match output {
-        Output::Json => lines.json(&WatchFields::new(read)),
-        Output::Table | Output::Raw => print_text(read, lines),
+        Output::Json => lines.json(&WatchFields::new(read)).map(|()| Exit::Ok),
+        Output::Table | Output::Raw => lines.change(read),
     };
-    printed.and_then(|()| lines.flush()).map_err(|source| CliError::Stdout { source })?;
+    let exit = printed.and_then(|exit| lines.flush().map(|()| exit)).map_err(|source| CliError::Stdout { source })?;
     if output == Output::Table && read.unseen() > 1 {
         let skipped = output::Count(read.unseen() - 1, "change");
         output::note(format_args!("{} has had {skipped} in between", KeyText(read.key())));
     }
-    Ok(())
+    Ok(exit)
 }

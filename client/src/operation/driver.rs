@@ -26,7 +26,6 @@ use quorate_protocol::client::hedging::{Verdict, gains_from_hedge};
 use quorate_protocol::client::op_ids::RequestSlots;
 use quorate_protocol::client::retry::{
     AttemptOptions, Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Leftover, Nature, Sending, Trouble,
-    context_of_retry,
 };
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::notes::Notes;
@@ -214,11 +213,7 @@ impl Request for WriteRequest {
     }
 
     fn sent_as(&self, attempt: Attempt, begin_by: Option<u64>, micros_left: u64) -> Self {
-        let mut sent = Self { attempt, begin_by, micros_left, ..self.clone() };
-        if attempt.is_retry() && !self.attempt.is_retry() {
-            sent.context = context_of_retry(self);
-        }
-        sent
+        Self { attempt, begin_by, micros_left, ..self.clone() }
     }
 
     fn with_age(mut self, inner: &Inner) -> Self {

@@ -755,7 +755,8 @@ impl Store {
         };
         self.dots += 1;
         let dot = Dot { actor: Actor::Node { node, epoch: KeyEpoch(self.dots) }, n: 1 };
-        let version = Version { body: request.body.clone(), hlc: Hlc(self.dots), op: Some(request.op) };
+        let version =
+            Version { body: request.body.clone(), hlc: Hlc(self.dots), op: Some(request.op), is_blind: false };
         record.merge(&Siblings::delta(context.clone(), dot, version));
         let seal = |context: &Context| self.seal.seal(bucket, key, context);
         Ok((dot, seal(&context.with(dot)), session.map(|seen| seal(&seen.with(dot)))))

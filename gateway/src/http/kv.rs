@@ -95,7 +95,9 @@ pub(super) struct Done {
 }
 
 /// Read a key
-#[utoipa::path(get, path = "/v1/kv/{bucket}/{key}", tag = "Keys", params(KeyPath, Named, InSession), responses(
+#[utoipa::path(get, path = "/v1/kv/{bucket}/{key}", tag = "Keys", params(KeyPath, Named, InSession,
+    ("siblings" = Option<bool>, Query, description = "List the values of a key that has several, with status 300."),
+), responses(
     (status = 200, description = "The value, with its content type.", content_type = "*/*", headers(
         ("Quorate-Context" = String, description = "For the write that replaces this value."),
         ("Quorate-Session" = String, description = "If the request had one: for the next request."),
@@ -105,9 +107,11 @@ pub(super) struct Done {
         ("Quorate-Staleness" = String, description = "At `within:T`: `local; behind-ms=N`, or why it ran at `quorum`."),
         ("Server-Timing" = String, description = "Which replica took how long."),
     )),
-    (status = 300, description = "Concurrent writes have left several values. `Accept` chooses the form.",
+    (status = 300, description = "The key has several values, and `siblings=true` or `Accept: multipart/mixed` asks.",
         content((Item = "application/json"), (Raw = "multipart/mixed"))),
     (status = 404, description = "The key has no value.", body = Problem, content_type = "application/problem+json"),
+    (status = 409, description = "The key has several values, and the request does not ask for them.", body = Problem,
+        content_type = "application/problem+json"),
 ))]
 pub(super) async fn get(request: ApiRequest) -> Result<Response, Problem> {
     Reading::of(request)?.answer().await
@@ -119,19 +123,24 @@ pub(super) struct Reading {
     bucket: Bucket,
     session: Option<SessionToken>,
     wants_parts: bool,
+    /// Whether the answer may list several values.
+    takes_siblings: bool,
     empty: HeaderMap,
 }
 
 impl Reading {
     pub(super) fn of(request: ApiRequest) -> Result<Self, Problem> {
-        request.head.takes(&[LEVEL, SESSION, DEADLINE])?;
+        request.head.takes(&[LEVEL, SESSION, DEADLINE, "siblings"])?;
+        let wants_parts = request.head.accepts("multipart/mixed");
+        let asks = request.head.query("siblings")?.unwrap_or(wants_parts);
         let KeyPath { bucket, key } = request.head.key_path();
         let (bucket, session) = request.bucket_in_session(&bucket)?;
         Ok(Self {
             read: bucket.get(key).into_future(),
             bucket,
             session,
-            wants_parts: request.head.accepts("multipart/mixed"),
+            wants_parts,
+            takes_siblings: asks || !request.gateway().node.layout().version().has_plain_values(),
             empty: request.head.into_empty_headers(),
         })
     }
@@ -142,6 +151,8 @@ impl Reading {
             let mut response = match read.siblings() {
                 [] => Problem::new(StatusCode::NOT_FOUND, "the key has no value").into_response(),
                 [only] => raw(only, self.empty),
+                // Without `Quorate-Context`: with that header, a client of 0.1.3 would take the key for absent.
+                several if !self.takes_siblings => return Err(Problem::siblings(several.len())),
                 several if self.wants_parts => multipart(several),
                 _ => (StatusCode::MULTIPLE_CHOICES, Json(Item::from(&read))).into_response(),
             };

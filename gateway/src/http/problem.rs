@@ -52,6 +52,9 @@ pub(super) struct Fields {
     /// With 412: what the key holds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) current: Option<Vec<StoredValue>>,
+    /// With 409 after a read: how many values the key has. `?siblings=true` lists them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    siblings: Option<usize>,
     /// True if a later holder of the lock has written the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) fenced: Option<bool>,
@@ -86,6 +89,15 @@ impl Problem {
     pub(super) fn fenced(detail: impl Display) -> Self {
         let mut problem = Self::new(StatusCode::CONFLICT, detail);
         problem.0.fenced = Some(true);
+        problem
+    }
+
+    /// A read that wants one value has found several.
+    pub(super) fn siblings(count: usize) -> Self {
+        let detail = format_args!("the key has {count} siblings, left by writes that had not seen each other");
+        let mut problem = Self::new(StatusCode::CONFLICT, detail);
+        problem.0.advice = Some("read them with ?siblings=true, merge them, and write with the context of that read");
+        problem.0.siblings = Some(count);
         problem
     }
 

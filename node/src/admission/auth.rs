@@ -100,7 +100,7 @@ impl Logins {
         from: Network,
         now: Moment,
     ) -> Result<Checked, Denied> {
-        let counts = |principal: &Principal| match principal.logged_in(layout, now.wall_ms / 1_000) {
+        let counts = |principal: &Principal| match principal.logged_in(layout, now.wall_ms() / 1_000) {
             Ok(_) => Ok(Checked::Is(principal.clone())),
             Err(_) => Err(Denied::Revoked),
         };
@@ -140,7 +140,7 @@ impl Logins {
         secret: &str,
         now: Moment,
     ) -> Result<Checked, Denied> {
-        let (now, now_s) = (now.tick, now.wall_ms / 1_000);
+        let (now, now_s) = (now.tick, now.wall_ms() / 1_000);
         // Other logins wait meanwhile, so hash only the start of an overlong secret.
         let keyed = blake3::keyed_hash(&self.key, &secret.as_bytes()[..secret.len().min(SECRET_BYTES_MAX + 1)]);
         let known = guesser.1.clone().filter(|_| secret.len() <= SECRET_BYTES_MAX);

@@ -13,7 +13,7 @@ use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::PaxosRequest;
 use quorate_protocol::paxos::proposer::Proposer;
 use quorate_protocol::replica::record::Role;
-use quorate_protocol::replica::{Mint, ReplicaReply, ReplicaRequest};
+use quorate_protocol::replica::{Mint, Minting, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Defect, Siblings, Tick};
 use quorate_ring::NodeId;
 use smallvec::SmallVec;
@@ -145,6 +145,7 @@ impl<'a, E: Env> Effects<'a, E> {
     ) {
         match dots::assign(self.node, &task.key, (role, task.level.base()), &mut mint, task.begin_by, &mut fetcher.set)
         {
+            Ok((draft, _)) if mint.basis.minting == Minting::Draft => ready.insert(0, Input::Minted(Box::new(draft))),
             Ok((minted, after)) => {
                 // A write that has read the key holds all of the key's versions, in several copies.
                 task.held.bytes += minted.delta.bytes() + mint.basis.found.as_ref().map_or(0, Siblings::bytes);
@@ -225,13 +226,12 @@ impl<'a, E: Env> Effects<'a, E> {
         self.forward = Some(Forward { replica, needed, permit: caller.permit });
     }
 
-    /// Cancels the timers of an operation that has ended, and gives up a dot that it has not used.
+    /// Cancels the timers of an operation that has ended.
     pub(super) fn end(&mut self, task: &mut Task<E::Trace>) {
         for (at, timer) in &task.timers {
             self.timers.remove(&(*at, task.id.number, *timer));
         }
         self.node.loads.note_warm(task.key.stored());
-        task.reserved.inspect(|reserved| dots::release(self.node, task.key.stored(), *reserved));
         self.observe(task, Step::Ended);
     }
 

@@ -58,6 +58,7 @@ use quorate_protocol::{Context, Dot, Level, OpId, ScopedLevel, Siblings, Tick, p
 use self::deferred::Faulted;
 pub use self::deferred::run_deferred;
 use self::effects::{Caller, Effects, Ready};
+pub use self::plan::OFFER_FROM_MICROS;
 use self::plan::{Plan, plan};
 use self::resolve::{Reader, Resolved};
 pub(crate) use self::shards::{Forward, Origin, begin, run_own};
@@ -569,6 +570,9 @@ impl<E: Env> Coordinator<E> {
 
     fn end(&mut self, effects: &mut Effects<'_, E>, operation: &mut Running<E>) {
         let Running { task, machine, .. } = operation;
+        if let (Machine::Write(write, _), Some(reserved)) = (&*machine, task.reserved) {
+            replica::dots::release(effects.node, task.key.stored(), reserved, write.may_be_at_peer());
+        }
         let Machine::Propose(proposer, ..) = machine else { return effects.end(task) };
         self.proposers.remove(&task.key);
         if let Some(prepared) = proposer.prepared() {

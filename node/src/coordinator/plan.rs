@@ -9,7 +9,7 @@ use quorate_protocol::quorum::announce::Announcement;
 use quorate_protocol::quorum::read::{Read, ReadPlan};
 use quorate_protocol::quorum::route::{Route, route};
 use quorate_protocol::quorum::size::{ReadQuorum, WriteQuorum};
-use quorate_protocol::quorum::tally::Needed;
+use quorate_protocol::quorum::tally::{Needed, Nodes};
 use quorate_protocol::quorum::write::{Write, WritePlan};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
@@ -24,9 +24,17 @@ use crate::coordinator::request::{Operation, Request};
 use crate::membership::failure_detector::{may_lack_writes, round_trip};
 use crate::membership::placement::Location;
 use crate::membership::{impairment, stalls};
+use crate::replica::dots::Reserved;
 use crate::replica::loading::is_in_memory;
 use crate::replica::{disk_latency, dots};
 use crate::{Env, Node};
+
+/// The round trip from which a write is offered. The syncs of the peer and of the coordinator then follow each other.
+/// Between nearer nodes that takes longer than a first round, which needs no sync.
+pub const OFFER_FROM_MICROS: u64 = 4_000;
+
+/// The largest value that is offered. A declined value travels twice, and a larger one may miss its start deadline.
+const OFFER_BYTES_MAX: usize = 64 << 10;
 
 /// How a request is served.
 pub(super) enum Plan {
@@ -132,14 +140,16 @@ fn write(
                 quorum,
                 mint: mint(node, &request.operation, location),
                 attempt: request.operation.attempt(),
+                version: location.partition.version,
                 announcement: None,
+                offer_to: Nodes::new(),
                 begin_by: request.operation.begin_by(),
                 deadline: request.deadline,
                 hint_after_micros: timing.hint_after + 2 * node.farthest(&location.homes),
                 search_micros: timing.stall_after,
                 options,
             };
-            announce(node, &request.key, location, &mut plan, now)?;
+            announce(node, &request.key, &mut plan, now)?;
             Ok(Plan::Write(Box::new(Write::new(plan, now))))
         }
         Route::Forward(replica) => {
@@ -151,30 +161,52 @@ fn write(
 
 /// Reserves the dot of a write that announces its dot, unless too few replicas are up. The write's operation must then
 /// start.
-fn announce(
-    node: &Node<impl Env>,
-    key: &Key,
-    location: &Location,
-    plan: &mut WritePlan,
-    now: Tick,
-) -> Result<(), Failure> {
+fn announce(node: &Node<impl Env>, key: &Key, plan: &mut WritePlan, now: Tick) -> Result<(), Failure> {
     let WritePlan { mint, level, quorum, down, .. } = &*plan;
     let is_reachable = || quorum.needed().is_met(quorum.homes(), |replica| !down.contains(&replica));
-    let Some(op) = mint.op.filter(|_| dots::announces(mint, *level, location.partition.version) && is_reachable())
+    let Some(op) = mint.op.filter(|_| dots::announces(mint, *level, plan.version, plan.options) && is_reachable())
     else {
         return Ok(());
     };
     let (is_retry, is_command) = (plan.attempt.is_retry(), mint.edit.is_some());
-    let series = if is_command { Series::COMMANDS } else { quorum.series(*level) };
-    let (dot, context) = dots::reserve(node, key, *level, series).map_err(|refusal| match refusal {
-        Refusal::Overloaded => Reason::Overloaded,
-        refusal => Reason::Refused { refusal },
-    })?;
+    let series = match mint.seen {
+        _ if is_command => Series::COMMANDS,
+        Seen::Blind => quorum.series(*level),
+        Seen::Context(_) | Seen::Partial(_) | Seen::Nothing => Series::WITH_CONTEXT,
+    };
+    let Reserved { dot, context, may_offer } =
+        dots::reserve(node, key, *level, series).map_err(|refusal| match refusal {
+            Refusal::Overloaded => Reason::Overloaded,
+            refusal => Reason::Refused { refusal },
+        })?;
     let begin_by = plan.begin_by.map_or(plan.deadline, |at| at.min(plan.deadline));
     let (begins_within_micros, needs_values) = (begin_by.since(now), is_retry || is_command);
     let announcement = Announcement { op, dot, context, begins_within_micros, is_retry, needs_values };
+    if may_offer && !is_retry && !is_command {
+        plan.offer_to = peers_for_offer(node, plan, now);
+    }
     (plan.announcement, plan.begin_by) = (Some(Box::new(announcement)), Some(begin_by));
     Ok(())
+}
+
+/// Returns the peers to which a put or delete is offered. None if the write gains nothing from an offer, or a majority
+/// needs more than one peer.
+fn peers_for_offer(node: &Node<impl Env>, plan: &WritePlan, now: Tick) -> Nodes {
+    let WritePlan { me, mint, level, quorum, down, version, begin_by, options, .. } = plan;
+    let is_small = mint.body.value().is_none_or(|value| value.len() <= OFFER_BYTES_MAX);
+    // A client that names no start deadline does not retry, and an offer may end with an unknown outcome.
+    let may_offer = version.announces_all() && begin_by.is_some() && !matches!(mint.seen, Seen::Partial(_));
+    if !may_offer || !is_small || options.awkward.never_offers {
+        return Nodes::new();
+    }
+    let (homes, needed) = (quorum.homes(), quorum.needed_to_read(*level));
+    let peers = || homes.iter().filter(|peer| peer != me && needed.includes(homes, *peer));
+    let gains = |peer| node.peers.round_trip_to(peer) >= OFFER_FROM_MICROS;
+    let suffices = |peer| needed.is_met(homes, |it| it == *me || it == peer);
+    if !needed.includes(homes, *me) || !peers().all(|peer| (gains(peer) || down.contains(&peer)) && suffices(peer)) {
+        return Nodes::new();
+    }
+    peers().filter(|peer| !down.contains(peer) && !stalls::is_late(node, *peer, now)).collect()
 }
 
 /// Returns the level of a request. The region that the level names holds at every coordinator.

@@ -23,8 +23,16 @@ const AGE_MICROS_MAX: u64 = AHEAD_MS_MAX * 1_000 / 2;
 pub struct Moment {
     /// The monotonic clock.
     pub tick: Tick,
-    /// The wall clock, in milliseconds since 1970. It may be wrong, and jump.
-    pub wall_ms: u64,
+    /// The wall clock, in microseconds since 1970. It may be wrong, and jump.
+    pub wall_micros: u64,
+}
+
+impl Moment {
+    /// The wall clock, in milliseconds since 1970.
+    #[must_use]
+    pub fn wall_ms(self) -> u64 {
+        self.wall_micros / 1_000
+    }
 }
 
 /// This node's estimate of the time of day. Only heartbeats take a lock.
@@ -56,19 +64,19 @@ impl ClusterClock {
     /// Milliseconds since 1970, by the clocks of most members.
     #[must_use]
     pub fn now_ms(&self, now: Moment) -> u64 {
-        self.estimate.load().now_ms(now.tick, now.wall_ms)
+        self.estimate.load().now_ms(now.tick, now.wall_ms())
     }
 
     /// A lower bound of the time of day, by the known clocks. A value that expires by then has surely expired.
     #[must_use]
     pub fn earliest_ms(&self, now: Moment) -> u64 {
-        self.estimate.load().bounds_ms(now.tick, now.wall_ms).0
+        self.estimate.load().bounds_ms(now.tick, now.wall_ms()).0
     }
 
     /// An upper bound of the time of day. A lifetime counted from it does not end early.
     #[must_use]
     pub fn latest_ms(&self, now: Moment) -> u64 {
-        self.estimate.load().bounds_ms(now.tick, now.wall_ms).1
+        self.estimate.load().bounds_ms(now.tick, now.wall_ms()).1
     }
 
     /// Notes that a peer's wall clock read `shown_ms`, at most `age_micros` ago. When this machine's clock begins to
@@ -81,7 +89,7 @@ impl ClusterClock {
         let age_micros = if self.options.has(Defect::HeartbeatAgeIgnored) { 0 } else { age_micros };
         majority.hear(peer, shown_ms, age_micros, now.tick);
         self.estimate.store(majority.estimate().into());
-        let ahead_ms = now.wall_ms.cast_signed().saturating_sub(self.now_ms(now).cast_signed());
+        let ahead_ms = now.wall_ms().cast_signed().saturating_sub(self.now_ms(now).cast_signed());
         let is_off = ahead_ms.unsigned_abs() > AHEAD_MS_MAX;
         let was_off = std::mem::replace(was_off, is_off);
         (is_off && !was_off).then_some(ahead_ms)
@@ -99,7 +107,7 @@ impl ClusterClock {
     /// Returns the next timestamp of the hybrid logical clock.
     pub fn stamp(&self, now: Moment) -> Hlc {
         let now_ms = self.now_ms(now);
-        self.update(|hybrid| hybrid.tick(now_ms, self.options))
+        self.update(|hybrid| hybrid.tick(now_ms, now.wall_micros % 1_000, self.options))
     }
 
     /// Advances the hybrid clock to the stamps of received versions, except those that are too far ahead.
@@ -132,7 +140,7 @@ impl<E: Env> Node<E> {
     pub fn time_bounds_at(&self, now: Moment) -> Option<(u64, u64)> {
         let estimate = **self.clock.estimate.load();
         (estimate != TimeEstimate::Unheard || self.layout().members().len() == 1)
-            .then(|| estimate.bounds_ms(now.tick, now.wall_ms))
+            .then(|| estimate.bounds_ms(now.tick, now.wall_ms()))
     }
 
     /// Reads this machine's clocks.
@@ -142,7 +150,7 @@ impl<E: Env> Node<E> {
 
     /// Reads the wall clock, and pairs the reading with a `tick` that the caller has just read.
     pub(crate) fn moment_at(&self, tick: Tick) -> Moment {
-        Moment { tick, wall_ms: self.env.wall_ms() }
+        Moment { tick, wall_micros: self.env.wall_micros() }
     }
 
     /// [`ClusterClock::now_ms`] at this moment.

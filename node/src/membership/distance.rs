@@ -42,6 +42,11 @@ impl Distance {
         }
     }
 
+    /// Returns the round-trip time to the peer, however short.
+    pub(super) fn measured_micros(&self) -> u64 {
+        self.micros.load(Relaxed)
+    }
+
     /// Returns the round-trip time by which a peer is judged as slow. One very long round trip counts at once.
     pub(super) fn recent_micros(&self) -> u64 {
         let last = self.last_micros.load(Relaxed);

@@ -208,6 +208,11 @@ impl Peers {
         true
     }
 
+    /// Returns the measured round trip to a peer in microseconds, however short. Zero if there is none.
+    pub(crate) fn round_trip_to(&self, id: NodeId) -> u64 {
+        self.by_id.load().get(&id).map_or(0, |peer| peer.distance.measured_micros())
+    }
+
     pub(super) fn with_stall<T>(&self, id: NodeId, work: impl FnOnce(&Stall) -> T) -> Option<T> {
         self.by_id.load().get(&id).map(|peer| work(&peer.stall))
     }

@@ -49,14 +49,14 @@ impl Scrub {
 
 /// Scrubs periodically, as long as the node runs. `stored` is where the last process was.
 pub async fn run(node: &Node<impl Env>, stored: Option<ScrubCursor>) {
-    let mut cursor = stored.unwrap_or_else(|| store(node, node.env.wall_ms(), None));
+    let mut cursor = stored.unwrap_or_else(|| store(node, node.moment().wall_ms(), None));
     loop {
         let is_resumed = cursor.next.is_some();
         if !is_resumed {
             // A time in the future was read from a wrong clock, and must not postpone the scrub.
-            let passed = node.env.wall_ms().abs_diff(cursor.began_ms).saturating_mul(1_000);
+            let passed = node.moment().wall_ms().abs_diff(cursor.began_ms).saturating_mul(1_000);
             wait(node, node.scrub.now.raised(), node.now().after(EVERY.saturating_sub(passed))).await;
-            cursor.began_ms = node.env.wall_ms();
+            cursor.began_ms = node.moment().wall_ms();
         }
         let (began, mut stored_at, mut parts) = (node.now(), None, node.layout().parts());
         parts.retain(|part| Some(*part) >= cursor.next);

@@ -573,7 +573,8 @@ pub(crate) async fn versions(
         | ReplicaReply::Same
         | ReplicaReply::NothingNew
         | ReplicaReply::Recalled { .. }
-        | ReplicaReply::RecalledStored { .. } => {
+        | ReplicaReply::RecalledStored { .. }
+        | ReplicaReply::RecalledAll { .. } => {
             unreachable!("a read is answered with a state")
         }
     };

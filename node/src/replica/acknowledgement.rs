@@ -37,6 +37,7 @@ pub(super) fn waits(reply: &ReplicaReply, request: &ReplicaRequest, terms: &Term
         },
         ReplicaReply::Recalled { .. }
         | ReplicaReply::RecalledStored { .. }
+        | ReplicaReply::RecalledAll { .. }
         | ReplicaReply::NothingNew
         | ReplicaReply::Refused(_) => false,
     };

@@ -1,14 +1,14 @@
 //! Announcements: a replica remembers, in memory, which dots were announced for which operations.
 //! [`quorate_protocol::quorum::announce`] says why.
 //!
-//! Every blind write adds a note, and only retries search the notes. So the notes lie in queues, which drop their
+//! Every strict write adds a note, and only retries search the notes. So the notes lie in queues, which drop their
 //! oldest entries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 
 use quorate_protocol::membership::layout::Layout;
-use quorate_protocol::quorum::announce::{Announcement, Recalled};
+use quorate_protocol::quorum::announce::{Announcement, Recalled, StoredAttempts};
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::record::PartitionRecord;
 use quorate_protocol::{Defect, Dot, OpId, Siblings, Tick};
@@ -22,7 +22,7 @@ use crate::{Env, Node};
 /// Locks over which the notes are spread.
 const QUEUES: usize = 32;
 
-/// The maximum number of notes in one queue. The notes of all queues take 16 MiB.
+/// The maximum number of notes in one queue. The notes of all queues take 18 MiB.
 const NOTES_MAX: usize = 8_192;
 
 /// The number of a queue's newest notes that a write searches for its announcement.
@@ -56,6 +56,8 @@ struct Note {
     dot: Dot,
     heard_at: Tick,
     begins_by: Tick,
+    /// Whether this replica has stored the attempt.
+    is_stored: bool,
 }
 
 impl Queue {
@@ -93,17 +95,20 @@ impl Announcements {
         });
         // Monotonic clocks differ in speed by less than 1%.
         let begins_by = now.after(within).after(within / 50 + 1);
-        queue.push(Note { write, dot, heard_at: now, begins_by }, self.notes_max);
+        queue.push(Note { write, dot, heard_at: now, begins_by, is_stored: false }, self.notes_max);
         recalled
     }
 
-    /// Notes the attempts that this replica is sent without having heard their announcements.
-    pub(super) fn note_stored(&self, key: &StorageKey, delta: &Siblings, now: Tick) {
+    /// Notes the attempts that this replica has stored, even without having heard their announcements. Repair adds no
+    /// notes, since its many old versions would push out the recent ones.
+    pub(super) fn note_stored(&self, key: &StorageKey, delta: &Siblings, is_repair: bool, now: Tick) {
         for (dot, version) in delta.live().filter(|(dot, _)| dot.is_announced()) {
             let Some(write) = version.op.as_ref().map(|op| hash(key, op)) else { continue };
             let mut queue = lock(&self.queues[write as usize % QUEUES]);
-            if !queue.notes.iter().rev().take(RECENT_MAX).any(|note| note.write == write && note.dot == dot) {
-                queue.push(Note { write, dot, heard_at: now, begins_by: now }, self.notes_max);
+            match queue.notes.iter_mut().rev().take(RECENT_MAX).find(|note| note.write == write && note.dot == dot) {
+                Some(note) => note.is_stored = true,
+                None if is_repair => {}
+                None => queue.push(Note { write, dot, heard_at: now, begins_by: now, is_stored: true }, self.notes_max),
             }
         }
     }
@@ -137,27 +142,33 @@ impl Announcements {
     }
 }
 
-/// Returns how far back this replica's notes name every attempt of an operation that the replica has stored, in
-/// microseconds. The [traces](super::traces) extend that time beyond a restart. Returns `None` if the traces add
-/// nothing.
-pub(super) fn stored_micros(
+/// Returns what this replica knows of the attempts of an operation that it has stored. The [traces](super::traces)
+/// extend that knowledge beyond a restart. Call this before the key's record is read, so that the record is not older.
+pub(super) fn stored_attempts(
     node: &Node<impl Env>,
     (key, op): (&StorageKey, &OpId),
     (layout, partition): (&Layout, PartitionRecord),
     now: Tick,
-) -> Option<u64> {
-    if !partition.version.has_write_traces() || node.options().has(Defect::TracesUnused) {
-        return None;
-    }
+) -> StoredAttempts {
     let (notes, write) = (&node.announcements, hash(key, op));
-    let forgot_at = lock(&notes.queues[write as usize % QUEUES]).forgot_at.max(notes.moved_at(partition.since, now));
+    let moved_at = notes.moved_at(partition.since, now);
+    let (forgot_at, is_noted) = {
+        let queue = lock(&notes.queues[write as usize % QUEUES]);
+        // A move may have taken the record away.
+        let is_held = |note: &Note| note.write == write && note.is_stored && Some(note.heard_at) > moved_at;
+        (queue.forgot_at.max(moved_at), queue.notes.iter().any(is_held))
+    };
+    if !partition.version.has_write_traces() || node.options().has(Defect::TracesUnused) {
+        return StoredAttempts { micros: None, has_any: is_noted };
+    }
+    let is_traced = lock(&node.storage.traces.earlier).has(write, partition.since);
     // Until its peers have accepted this process, one of them may yet store what the last process has sent.
-    let is_ruled_out = lock(&node.storage.traces.earlier).rules_out(write, partition.since)
-        && node.identity.is_accepted_by(&layout.of_part(key.part())?.homes);
+    let is_accepted = || layout.of_part(key.part()).is_some_and(|it| node.identity.is_accepted_by(&it.homes));
     // Monotonic clocks differ in speed by less than 1%.
-    let traced = if is_ruled_out { WINDOW - WINDOW / 50 } else { 0 };
+    let traced = if is_traced == Some(false) && is_accepted() { WINDOW - WINDOW / 50 } else { 0 };
     let since_restart = notes.restarted_at.map(|at| now.since(at).max(traced));
-    Some(since_restart.into_iter().chain(forgot_at.map(|at| now.since(at))).min().unwrap_or(u64::MAX))
+    let micros = since_restart.into_iter().chain(forgot_at.map(|at| now.since(at))).min().unwrap_or(u64::MAX);
+    StoredAttempts { micros: Some(micros), has_any: is_noted || is_traced == Some(true) }
 }
 
 pub(super) fn hash(key: &StorageKey, op: &OpId) -> u64 {

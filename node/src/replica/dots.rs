@@ -11,7 +11,7 @@ use quorate_protocol::notes::{Mark, Notes};
 use quorate_protocol::pages::WorkingSet;
 use quorate_protocol::replica::key::{Key, StorageKey};
 use quorate_protocol::replica::record::Role;
-use quorate_protocol::replica::{Basis, Mint, Minted, Refusal, Seen, mint, needs_fresh_epoch};
+use quorate_protocol::replica::{Basis, Mint, Minted, Minting, Refusal, Seen, mint, needs_fresh_epoch};
 use quorate_protocol::{Context, Defect, Dot, KeyEpoch, KeyRecord, Level, OpId, Options, ProtocolVersion, Tick};
 use quorate_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64;
@@ -95,7 +95,8 @@ impl Minter<'_> {
         is_late: impl FnOnce() -> bool,
         notes: &mut Notes,
     ) -> Result<Minted, MintRefusal> {
-        if is_late() && !self.options.has(Defect::WriteBeginsLate) {
+        let has_begun = matches!(write.basis.minting, Minting::Accepted(_));
+        if !has_begun && is_late() && !self.options.has(Defect::WriteBeginsLate) {
             notes.sometimes(Mark::BeganTooLate);
             return Err(MintRefusal::Store(Refusal::Expired));
         }
@@ -139,9 +140,19 @@ fn leave_out_purged(purged: &Purged, record: &KeyRecord, write: &mut Mint, optio
     }
 }
 
+/// A dot for a write that will announce it.
+#[derive(Debug)]
+pub struct Reserved {
+    /// The dot.
+    pub dot: Dot,
+    /// The context that this replica has seen of the key.
+    pub context: Context,
+    /// Whether the write may be offered: the key holds no collection or count, and no other write of it waits here.
+    pub may_offer: bool,
+}
+
 impl Records {
-    /// Reserves a dot for a write that will announce the dot. Also returns the context that this replica has seen of
-    /// the key.
+    /// Reserves a dot for a write that will announce the dot.
     ///
     /// # Errors
     /// Nothing was reserved.
@@ -151,19 +162,15 @@ impl Records {
         key: &StorageKey,
         minter: Minter<'_>,
         series: Series,
-    ) -> Result<(Dot, Context), Refusal> {
+    ) -> Result<Reserved, Refusal> {
         if self.is_closed {
             return Err(Refusal::Overloaded);
         }
         let record = store.admit().and_then(|()| self.latest(store, key)).map_err(Into::into)?;
         let Minter { me, epoch_floor, options, .. } = minter;
         let dot = self.reservations.reserve((key, &record), (me, series), (epoch_floor, options), || store.key_epoch());
-        Ok((dot.map_err(Into::into)?, record.eventual.context().clone()))
-    }
-
-    /// Gives up a reserved dot whose write was not applied.
-    pub fn release(&mut self, key: &StorageKey, dot: Dot, options: Options) {
-        self.reservations.release(key, dot, options);
+        let may_offer = record.eventual.is_plain() && self.reservations.is_alone(key);
+        Ok(Reserved { dot: dot.map_err(Into::into)?, context: record.eventual.context().clone(), may_offer })
     }
 
     /// Gives a write its dot. Also returns the disk write that this replica's acknowledgement waits for, if any.
@@ -186,19 +193,24 @@ impl Records {
         let waits = stored_waits(minter.level.is_strict(), minter.syncs_weak, options);
         let claim = |dot| self.reservations.claim(key, dot, minter.epoch_floor).ok_or(Refusal::Expired);
         let claim = write.basis.dot.map(claim).transpose().map_err(MintRefusal::Store)?;
+        let is_draft = write.basis.minting == Minting::Draft;
         let transition = |record: &mut KeyRecord, store: &mut S| {
             write.basis.unused = claim.as_ref().map_or(Vec::new(), |claim| claim.unused(record.eventual.context()));
             let minted = minter.mint(store, (key, record), write, is_late, notes)?;
-            claim.inspect(|claim| claim.adopt(record, options));
-            Ok::<_, MintRefusal>(minted)
+            claim.filter(|_| !is_draft).inspect(|claim| claim.adopt(record, options));
+            Ok::<_, MintRefusal>((minted, record.own.map(|own| own.epoch)))
         };
         let changed = self.change(store, key, Keeping::OnDisk, options, transition);
         let (minted, after) = changed.map_err(|error| MintRefusal::Store(error.into()))?;
         if write.basis.retry.as_ref().is_some_and(|retry| !retry.is_complete) {
             notes.sometimes(Mark::AttemptsForgotten);
         }
-        let minted = minted?;
-        write.basis.dot.inspect(|dot| self.reservations.used(key, *dot));
+        let (minted, own) = minted?;
+        match write.basis.dot {
+            Some(dot) if is_draft => self.reservations.offer(key, dot),
+            Some(dot) => self.reservations.used(key, dot, own),
+            None => {}
+        }
         Ok((minted, after.filter(|_| waits)))
     }
 
@@ -224,9 +236,13 @@ impl Records {
 }
 
 /// Whether a write announces its dot, in a cluster of this version.
-pub(crate) fn announces(write: &Mint, level: Level, version: ProtocolVersion) -> bool {
+pub(crate) fn announces(write: &Mint, level: Level, version: ProtocolVersion, options: Options) -> bool {
+    let announces_contexts = version.announces_all() && !options.has(Defect::ContextWriteUnannounced);
     let is_repeatable = write.edit.as_ref().is_none_or(|edit| edit.command.is_repeatable());
-    level.is_strict() && write.seen == Seen::Blind && is_repeatable && version.has_announcements()
+    level.is_strict()
+        && (write.seen == Seen::Blind || announces_contexts)
+        && is_repeatable
+        && version.has_announcements()
 }
 
 fn minter<'a>(node: &'a Node<impl Env>, key: &Key, (role, level): (Role, Level)) -> Result<Minter<'a>, Refusal> {
@@ -237,20 +253,18 @@ fn minter<'a>(node: &'a Node<impl Env>, key: &Key, (role, level): (Role, Level))
 }
 
 /// Runs [`Records::reserve`] on this node, which is a replica of the key.
-pub(crate) fn reserve(
-    node: &Node<impl Env>,
-    key: &Key,
-    level: Level,
-    series: Series,
-) -> Result<(Dot, Context), Refusal> {
+pub(crate) fn reserve(node: &Node<impl Env>, key: &Key, level: Level, series: Series) -> Result<Reserved, Refusal> {
     let (minter, key) = (minter(node, key, (Role::Home, level))?, key.stored());
     node.with_record(key, |records, store| Ok(records.reserve(store, key, minter, series)))?
 }
 
-/// Gives up the dot of an attempt that was not applied.
-pub(crate) fn release(node: &Node<impl Env>, key: &StorageKey, (op, dot): (OpId, Dot)) {
-    node.storage.records(key).release(key, dot, node.options());
-    node.announcements.withdraw(key, &op, dot);
+/// Gives up the dot of an attempt that this node has not stored. Unless a peer may hold the attempt, it was not applied.
+pub(crate) fn release(node: &Node<impl Env>, key: &StorageKey, (op, dot): (OpId, Dot), may_be_at_peer: bool) {
+    let may_be_at_peer = may_be_at_peer && !node.options().has(Defect::OpenOfferWithdrawn);
+    node.storage.records(key).reservations.release(key, dot, may_be_at_peer, node.options());
+    if !may_be_at_peer {
+        node.announcements.withdraw(key, &op, dot);
+    }
 }
 
 /// Runs [`Records::mint`] on this node, which has `role` for the key. A write is refused after `begin_by`.
@@ -270,7 +284,7 @@ pub(crate) fn assign(
     if map.layout.is_retired(key.bucket()) {
         return Err(MintRefusal::Store(Refusal::UnknownBucket));
     }
-    if write.basis.dot.is_none() && announces(write, level, map.layout.version()) {
+    if write.basis.dot.is_none() && announces(write, level, map.layout.version(), node.options()) {
         // The upgrade was finalised during the write's read. A retry now relies on an announcement.
         return Err(MintRefusal::Store(Refusal::Expired));
     }
@@ -279,5 +293,10 @@ pub(crate) fn assign(
         Ok(records.mint(store, key, minter, write, is_late, &mut notes))
     });
     node.observe_marks(notes.take());
-    minted.map_err(MintRefusal::Store)?.inspect(|(minted, _)| node.env.observe(Event::Minted(key, write, minted)))
+    let (minted, after) = minted.map_err(MintRefusal::Store)??;
+    if write.basis.dot.is_some() && write.basis.minting != Minting::Draft {
+        node.announcements.note_stored(key, &minted.delta, true, node.now());
+    }
+    node.env.observe(Event::Minted(key, write, &minted));
+    Ok((minted, after))
 }

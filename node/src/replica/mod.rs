@@ -58,7 +58,7 @@ pub(crate) fn serve_at(
     if delta_of_command(request).is_some() && node.storage.pages.is_far_behind(key, Shape::of(node.options())) {
         return Served::refused(Refusal::Overloaded);
     }
-    let mut set = WorkingSet::new(false, node.options());
+    let mut set = WorkingSet::new(quorate_protocol::ProtocolVersion::OLDEST, node.options());
     set.fails_fast = all_brought(request).any(Siblings::is_paged) && node.storage.pages.is_catching_up(key);
     serve_with(node, key, request, is_hint, &mut set, now)
 }
@@ -124,10 +124,15 @@ pub(crate) fn serve_with(
         return Served::refused(Refusal::Malformed);
     };
     let terms = Terms { partition, syncs_weak: bucket.fsync_before_ack, is_hint, options: node.options() };
-    let mut notes = Notes::default();
+    let recalled = request.announcement().and_then(|write| {
+        let recalled = node.announcements.note(key, write, partition.since, now)?;
+        Some((recalled, announcements::stored_attempts(node, (key, &write.op), (&map.layout, partition), now)))
+    });
+    let (late, mut notes) = (announcement_if_late(node, request), Notes::default());
+    let request = late.as_ref().unwrap_or(request);
     node.env.observe(Event::Serving(key, request));
-    set.may_page = partition.version.has_pages();
-    let may_be_ahead = set.may_page && delta_of_command(request).is_some();
+    set.version = partition.version;
+    let may_be_ahead = partition.version.has_pages() && delta_of_command(request).is_some();
     let served = node.with_record_and_pages(key, set, |records, store| {
         let served = records.serve(store, key, request, &terms, &mut notes);
         let view = may_be_ahead.then(|| records.latest(store, key).ok()).flatten().map(|record| record.eventual);
@@ -135,14 +140,13 @@ pub(crate) fn serve_with(
     });
     let (mut served, ahead_bytes) = served.unwrap_or_else(|refusal| (Served::refused(refusal), 0));
     served.lacks_pages = set.fault.is_some() && matches!(served.reply, ReplicaReply::Refused(_));
+    if let Some((recalled, stored)) = recalled {
+        served.reply = served.reply.recalling(recalled, stored, partition.version);
+    }
     match request {
-        ReplicaRequest::Announce { write, .. } => {
-            if let Some(recalled) = node.announcements.note(key, write, partition.since, now) {
-                let stored_micros = announcements::stored_micros(node, (key, &write.op), (&map.layout, partition), now);
-                served.reply = served.reply.recalling(recalled, stored_micros);
-            }
+        _ if served.reply == ReplicaReply::Stored => {
+            brought(request).inspect(|delta| node.announcements.note_stored(key, delta, is_hint, now));
         }
-        ReplicaRequest::Replicate { delta, .. } if !is_hint => node.announcements.note_stored(key, delta, now),
         ReplicaRequest::SessionRead { seen } if may_revive(node, seen, &served.reply) => {
             served.reply = ReplicaReply::Refused(Refusal::NotVouched);
         }
@@ -160,6 +164,14 @@ pub(crate) fn serve_with(
         node.client_load.note();
     }
     served
+}
+
+/// Returns the bare announcement of an offer whose start deadline has passed. The clock must be read after the
+/// announcement was noted: a retry then either finds that note, or has waited for this deadline.
+fn announcement_if_late(node: &Node<impl Env>, request: &ReplicaRequest) -> Option<ReplicaRequest> {
+    let ReplicaRequest::Offer { epoch, offer } = request else { return None };
+    let is_late = Tick(offer.begin_by) < node.now() && !node.options().has(Defect::LateOfferStored);
+    is_late.then(|| ReplicaRequest::Announce { epoch: *epoch, write: Box::new(offer.write.clone()) })
 }
 
 /// Whether a reply may show a session versions that were deleted before the session's last read.
@@ -257,6 +269,16 @@ impl Records {
             ReplicaRequest::Announce { .. } => self
                 .latest(store, key)
                 .map(|mut it| Served::now(apply(&mut it, &terms.partition, request, terms.options, notes))),
+            ReplicaRequest::Offer { epoch, offer } => {
+                let tried = self.latest(store, key);
+                match tried.map(|mut it| apply(&mut it, &terms.partition, request, terms.options, notes)) {
+                    Ok(ReplicaReply::Stored) => {
+                        let write = ReplicaRequest::Replicate { strict: Some(*epoch), delta: offer.delta.clone() };
+                        return self.serve(store, key, &write, terms, notes);
+                    }
+                    declined => declined.map(Served::now),
+                }
+            }
             ReplicaRequest::Replicate { strict, delta } => {
                 let left = if checks_purged { self.without_purged(store, key, delta) } else { None };
                 let left = left.map(|delta| ReplicaRequest::Replicate { strict: *strict, delta });
@@ -428,6 +450,7 @@ impl Records {
 pub(crate) fn brought(request: &ReplicaRequest) -> Option<&Siblings> {
     match request {
         ReplicaRequest::Replicate { delta, .. } => Some(delta),
+        ReplicaRequest::Offer { offer, .. } => Some(&offer.delta),
         ReplicaRequest::Paxos { request: PaxosRequest::Learn { state, .. }, .. } => {
             state.as_ref().map(|state| &state.siblings)
         }

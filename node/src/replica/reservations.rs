@@ -6,6 +6,8 @@
 //! - Reserved dots have a [`Series`] of their own within the record's key epoch. The record's context has the used
 //!   ones. This table has the series in which more was reserved than that.
 //! - *Upon a write*: it covers the earlier dots of its series that no write waits for. So contexts keep no gaps.
+//! - *Upon an offered write that ends without an answer*: a peer may hold its dot, so no write may cover the dot as
+//!   unused. Unless the record has got the dot by then, the next write of that series begins a new key epoch.
 //! - *Upon a full table*: forget the series in which no write waits, and continue none of their key epochs.
 //! - *Upon a stop while the table is not empty*: the next process begins new key epochs, as after a crash.
 //! - *Upon a purge*: a key with a waiting write is not deleted. Otherwise its series end with its key epoch.
@@ -46,9 +48,20 @@ struct Open {
     used: u64,
     /// The dots whose writes may still be applied.
     waiting: SmallVec<[u64; 2]>,
+    /// The dot of an offered write that a peer may hold, although the record lacks it.
+    offered: Option<u64>,
 }
 
 impl Open {
+    /// Whether the series has a gap that nobody may ever close.
+    fn is_ended(&self) -> bool {
+        self.offered.is_some_and(|n| !self.waiting.contains(&n))
+    }
+
+    fn next_epoch(&self) -> KeyEpoch {
+        KeyEpoch(self.epoch.base().0 + 1)
+    }
+
     fn has(&self, dot: Dot) -> bool {
         matches!(dot.actor, Actor::Node { epoch, .. } if epoch == self.epoch) && self.waiting.contains(&dot.n)
     }
@@ -63,8 +76,12 @@ impl Reservations {
         (floor, options): (KeyEpoch, Options),
         draw: impl FnOnce() -> Result<KeyEpoch, E>,
     ) -> Result<Dot, E> {
-        let own = record.own.filter(|_| !needs_fresh_epoch(record, floor.max(self.floor), options));
-        let in_series = |open: &Open| open.epoch.series() == Some(series);
+        for open in self.keys.get_mut(key).into_iter().flatten().filter(|open| open.is_ended()) {
+            let actor = Actor::Node { node, epoch: open.epoch };
+            open.offered.take_if(|n| record.eventual.context().covers(Dot { actor, n: *n }));
+        }
+        let own = record.own.filter(|_| !needs_fresh_epoch(record, self.floor_of(key, floor), options));
+        let in_series = |open: &Open| open.epoch.series() == Some(series) && !open.is_ended();
         let known = self.keys.get(key).and_then(|all| all.iter().position(in_series));
         let open = if let Some(index) = known {
             &mut self.keys.get_mut(key).expect("it was found")[index]
@@ -72,7 +89,14 @@ impl Reservations {
             let epoch = own.map_or_else(draw, |own| Ok(own.epoch))?.in_series(series);
             let last = record.eventual.context().highest(Actor::Node { node, epoch });
             let all = self.keys.entry(key.clone()).or_default();
-            all.push(Open { epoch, is_fresh: own.is_none(), last, used: last, waiting: SmallVec::new() });
+            all.push(Open {
+                epoch,
+                is_fresh: own.is_none(),
+                last,
+                used: last,
+                waiting: SmallVec::new(),
+                offered: None,
+            });
             all.last_mut().expect("it was added")
         };
         open.last += 1;
@@ -86,35 +110,56 @@ impl Reservations {
     pub(crate) fn claim(&self, key: &StorageKey, dot: Dot, floor: KeyEpoch) -> Option<Claim> {
         let open = self.keys.get(key)?.iter().find(|open| open.has(dot))?;
         let fresh = open.is_fresh.then_some(OwnDots { epoch: open.epoch.base(), n: 0 });
-        Some(Claim { dot, fresh, floor: floor.max(self.floor), waiting: open.waiting.clone() })
+        let waiting = open.waiting.iter().copied().chain(open.offered).collect();
+        Some(Claim { dot, fresh, floor: self.floor_of(key, floor), waiting })
     }
 
-    /// The write of a dot is in the key's record.
-    pub(crate) fn used(&mut self, key: &StorageKey, dot: Dot) {
+    /// Returns the lowest key epoch that a key may continue.
+    fn floor_of(&self, key: &StorageKey, floor: KeyEpoch) -> KeyEpoch {
+        let ended = self.keys.get(key).into_iter().flatten().filter(|open| open.is_ended());
+        ended.map(Open::next_epoch).fold(floor.max(self.floor), KeyEpoch::max)
+    }
+
+    /// Whether exactly one write of a key waits. Only such a write is offered: a series has
+    /// room for one offer, and the peers would decline a draft that lacks the other writes.
+    pub(crate) fn is_alone(&self, key: &StorageKey) -> bool {
+        self.keys.get(key).into_iter().flatten().map(|open| open.waiting.len()).sum::<usize>() == 1
+    }
+
+    /// The write of a dot is about to be offered.
+    pub(crate) fn offer(&mut self, key: &StorageKey, dot: Dot) {
+        self.keys.get_mut(key).into_iter().flatten().filter(|it| it.has(dot)).for_each(|it| it.offered = Some(dot.n));
+    }
+
+    /// The write of a dot is in the key's record, which continues the key epoch `own`.
+    pub(crate) fn used(&mut self, key: &StorageKey, dot: Dot, own: Option<KeyEpoch>) {
         let Some(all) = self.keys.get_mut(key) else { return };
         let Some(index) = all.iter().position(|open| open.has(dot)) else { return };
         let open = &mut all[index];
         open.waiting.retain(|n| *n != dot.n);
+        open.offered.take_if(|n| *n == dot.n);
         open.is_fresh = false;
         open.used = open.used.max(dot.n);
-        if open.waiting.is_empty() && open.used == open.last {
+        if open.waiting.is_empty() && open.used == open.last && open.offered.is_none() {
             all.swap_remove(index);
         }
+        all.retain(|open| !(open.is_ended() && open.waiting.is_empty() && own >= Some(open.next_epoch())));
         if all.is_empty() {
             self.keys.remove(key);
         }
     }
 
-    /// Releases a reserved dot whose write has ended without using it.
-    pub(crate) fn release(&mut self, key: &StorageKey, dot: Dot, options: Options) {
+    /// Releases a reserved dot whose write has ended without storing it here.
+    pub(crate) fn release(&mut self, key: &StorageKey, dot: Dot, may_be_at_peer: bool, options: Options) {
         for open in self.keys.get_mut(key).into_iter().flatten().filter(|open| open.has(dot)) {
             open.waiting.retain(|n| *n != dot.n);
+            open.offered.take_if(|n| *n == dot.n && !may_be_at_peer);
             open.last -= u64::from(options.has(Defect::AnnouncedDotReused) && open.last == dot.n);
         }
         let idle_max = if options.awkward.remember_little { 1 } else { IDLE_MAX };
         if self.keys.len() > idle_max && self.keys.values().filter(|all| is_idle(all)).count() > idle_max {
             let forgotten = self.keys.values().filter(|all| is_idle(all)).flatten();
-            self.floor = forgotten.map(|open| KeyEpoch(open.epoch.base().0 + 1)).fold(self.floor, KeyEpoch::max);
+            self.floor = forgotten.map(Open::next_epoch).fold(self.floor, KeyEpoch::max);
             self.keys.retain(|_, all| !is_idle(all));
         }
     }

@@ -48,6 +48,7 @@ fn staged_bytes(record: &KeyRecord) -> usize {
 
 /// The bytes that a reader gets. Removal markers do not count; an empty value does.
 fn value_bytes(siblings: &Siblings) -> usize {
+    let siblings = &siblings.with_overwritten();
     let plain = siblings.shown(true).into_iter().filter(|(_, version)| !Outline::is(version.body.media_type()));
     plain.filter_map(|(_, version)| Some(version.value()?.len() + 1)).sum::<usize>() + siblings.entry_bytes()
 }

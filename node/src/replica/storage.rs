@@ -158,7 +158,11 @@ impl Storage {
         key: &StorageKey,
         work: impl FnOnce(&mut Records, &mut Access<'_, D>) -> T,
     ) -> T {
-        self.with_record_and_pages((disk, &mut WorkingSet::new(false, self.options)), key, work)
+        self.with_record_and_pages(
+            (disk, &mut WorkingSet::new(quorate_protocol::ProtocolVersion::OLDEST, self.options)),
+            key,
+            work,
+        )
     }
 
     /// Works on a key's record like `with_record`, but with the caller's working set. The set holds the page fault if a

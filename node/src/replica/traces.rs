@@ -1,4 +1,4 @@
-//! Traces: which blind writes a replica has stored lately. Unlike [announcements](super::announcements), traces outlast
+//! Traces: which announced writes a replica has stored lately. Unlike [announcements](super::announcements), traces outlast
 //! a restart, and they cost no further sync.
 //!
 //! ```text
@@ -9,7 +9,7 @@
 //!
 //! These rows lie in the table of the repair index. A trace is a hash of the key and the operation id.
 //!
-//! **Promise.** If [`Earlier::rules_out`] an operation, no earlier process has stored it within [`WINDOW`].
+//! **Promise.** If [`Earlier::has`] says no, no earlier process has stored the operation within [`WINDOW`].
 //!
 //! **Rules.**
 //! - *Upon a write of a record*: add a trace for each new version with an announced dot, in the same batch.
@@ -105,10 +105,10 @@ impl Earlier {
         Self { complete: start.and_then(|start| trim.unwrap_or(start).complete), traces }
     }
 
-    /// Whether it is certain that no earlier process has stored an operation. `since` is the ring epoch since which the
-    /// operation's key has had its replicas.
-    pub(super) fn rules_out(&self, trace: u64, since: RingEpoch) -> bool {
-        Some(since) <= self.complete && self.traces.binary_search(&trace).is_err()
+    /// Whether an earlier process has stored an operation, or `None` if that is unknown. `since` is the ring epoch
+    /// since which the operation's key has had its replicas.
+    pub(super) fn has(&self, trace: u64, since: RingEpoch) -> Option<bool> {
+        (Some(since) <= self.complete).then(|| self.traces.binary_search(&trace).is_ok())
     }
 }
 
@@ -178,11 +178,11 @@ mod tests {
     #[test]
     fn traces_rule_an_operation_out_only_if_every_process_of_the_window_has_written_them() {
         let complete = load(&[(START, 2, Some(3))]);
-        assert_eq!([7, 8, 9].map(|trace| complete.rules_out(trace, RingEpoch(3))), [false, true, false]);
-        assert!(!complete.rules_out(8, RingEpoch(4)), "the key has moved");
-        assert!(load(&[(START, 2, None), (TRIM, 2, Some(3))]).rules_out(8, RingEpoch(3)));
+        assert_eq!([7, 8, 9].map(|trace| complete.has(trace, RingEpoch(3))), [true, false, true].map(Some));
+        assert_eq!(complete.has(8, RingEpoch(4)), None, "the key has moved");
+        assert_eq!(load(&[(START, 2, None), (TRIM, 2, Some(3))]).has(8, RingEpoch(3)), Some(false));
         for marks in [&[(START, 1, Some(3))][..], &[(TRIM, 2, Some(3))], &[(START, 2, None), (TRIM, 1, Some(3))]] {
-            assert!(!load(marks).rules_out(8, RingEpoch(1)));
+            assert_eq!(load(marks).has(8, RingEpoch(1)), None);
         }
     }
 }

@@ -246,7 +246,8 @@ mod tests {
 
     fn state(bytes: usize) -> ReplicaReply {
         let dot = Dot { actor: Actor::Node { node: NodeId(1), epoch: KeyEpoch(1) }, n: 1 };
-        let version = Version { body: Body::Value(Bytes::from(vec![0; bytes])), hlc: Hlc(1), op: None };
+        let version =
+            Version { body: Body::Value(Bytes::from(vec![0; bytes])), hlc: Hlc(1), op: None, is_blind: false };
         ReplicaReply::State { siblings: Siblings::delta(Context::empty(), dot, version) }
     }
 

@@ -194,7 +194,7 @@ impl Version {
     }
 }
 
-/// Returns the versions of a key that this node's own replica holds.
+/// Returns the versions of a key that this node's own replica holds, the overwritten ones too.
 ///
 /// # Errors
 /// The node or its replica refuses.
@@ -205,7 +205,7 @@ pub async fn copy(node: &Node<impl Env>, id: BucketId, key: Bytes) -> Result<Vec
     let call = ReplicaCall { bucket, key, request: ReplicaRequest::Read { strict: None }, micros_left: u64::MAX };
     match peer::replica(node, &[call], false).await.pop() {
         Some(ReplicaReply::State { siblings }) => {
-            Ok(shown(node, Level::One.into(), &whole(node, &stored, siblings, deadline).await?))
+            Ok(shown(node, Level::One.into(), &whole(node, &stored, siblings, deadline).await?.with_overwritten()))
         }
         Some(ReplicaReply::Refused(refusal)) => Err(refusal.into()),
         _ => unreachable!("a read is answered with a state"),

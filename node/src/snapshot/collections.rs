@@ -30,7 +30,7 @@ pub(super) struct Reader<'a, E: Env> {
 
 impl<'a, E: Env> Reader<'a, E> {
     pub(super) fn new(node: &'a Node<E>, cut: &'a Cut, part: StoredPart, key: &'a Bytes) -> Self {
-        Self { node, cut, part, key, set: WorkingSet::new(true, node.options()) }
+        Self { node, cut, part, key, set: WorkingSet::new(quorate_protocol::ProtocolVersion::NEWEST, node.options()) }
     }
 
     /// The values that a read would show. Replicas that are too far apart for one merge give an outline too.

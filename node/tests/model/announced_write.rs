@@ -65,7 +65,11 @@ impl State {
         step(attempt < 2, &|it| (it.attempt, it.round) = (attempt + 1, Default::default()));
         step(self.round.0.len() == 2, &|it| {
             let (_, found, earlier) = std::mem::take(&mut it.round);
-            let retry = (attempt > 0).then(|| Retry { earlier: earlier.into_iter().collect(), is_complete: true });
+            let retry = (attempt > 0).then(|| Retry {
+                earlier: earlier.into_iter().collect(),
+                is_complete: true,
+                is_applied: false,
+            });
             let basis = Basis { found: Some(found), dot: Some(dot(attempt)), retry, ..Basis::default() };
             it.deltas[attempt] = Some(it.write(attempt, BLIND, Seen::Blind, basis, options));
         });

@@ -161,7 +161,9 @@ impl Move<'_> {
             },
             attempt: Attempt(0),
             deadline: DEADLINE,
+            version: quorate_protocol::ProtocolVersion::NEWEST,
             announcement: None,
+            offer_to: Default::default(),
             begin_by: None,
             hint_after_micros: 500_000,
             search_micros: None,
@@ -227,7 +229,10 @@ impl Move<'_> {
     /// Whether whoever lacks this answer can do something that one who has it cannot.
     fn loss_matters(&self, message: &Envelope, reply: ReplicaReply) -> bool {
         let counts = match &reply {
-            ReplicaReply::Recalled { .. } | ReplicaReply::RecalledStored { .. } | ReplicaReply::NothingNew => {
+            ReplicaReply::Recalled { .. }
+            | ReplicaReply::RecalledStored { .. }
+            | ReplicaReply::RecalledAll { .. }
+            | ReplicaReply::NothingNew => {
                 unreachable!("no write of this model is announced")
             }
             ReplicaReply::Same => unreachable!("no read of this model has a digest"),

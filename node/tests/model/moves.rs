@@ -41,7 +41,9 @@ pub(crate) fn first_layout(scenario: &Scenario) -> Layout {
 /// The ring epoch that a request is sent by.
 pub(crate) fn strict_epoch(request: &ReplicaRequest) -> Option<RingEpoch> {
     match request {
-        ReplicaRequest::Announce { .. } => unreachable!("no write of this model is announced"),
+        ReplicaRequest::Announce { .. } | ReplicaRequest::Offer { .. } => {
+            unreachable!("no write of this model is announced")
+        }
         ReplicaRequest::QuorumRead { epoch, .. } => Some(*epoch),
         ReplicaRequest::Read { strict } | ReplicaRequest::Replicate { strict, .. } => *strict,
         ReplicaRequest::Paxos { epoch, .. } => Some(*epoch),

@@ -521,7 +521,9 @@ impl World {
         let record = &self.records[message.to];
         let floor = self.floors[message.to].max(self.gone[message.to].past().promised);
         match &message.request {
-            ReplicaRequest::Announce { .. } => unreachable!("no write of this model is announced"),
+            ReplicaRequest::Announce { .. } | ReplicaRequest::Offer { .. } => {
+                unreachable!("no write of this model is announced")
+            }
             ReplicaRequest::Read { .. }
             | ReplicaRequest::QuorumRead { .. }
             | ReplicaRequest::SessionRead { .. }

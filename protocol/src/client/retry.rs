@@ -50,7 +50,7 @@ use quorate_ring::NodeId;
 
 use super::hedging::{Checks, Heard, HedgeBudget, Verdict};
 use crate::api::failure::{Failure, Outcome, Reason};
-use crate::api::message::{WriteContext, WriteRequest};
+use crate::api::message::WriteRequest;
 use crate::defect::Defect;
 use crate::ids::{Attempt, Tick};
 use crate::notes::{Mark, Notes};
@@ -117,14 +117,14 @@ impl Nature {
         match &write.edit {
             _ if level == Some(Level::Linearizable) => Self::Change,
             Some(edit) if !edit.command.is_repeatable() => Self::Once,
-            _ => Self::of_repeatable(level.unwrap_or(Level::Quorum), &write.context),
+            _ => Self::of_repeatable(level.unwrap_or(Level::Quorum)),
         }
     }
 
     /// Returns the nature of a write below `linearizable` that may be sent again.
     #[must_use]
-    pub fn of_repeatable(level: Level, context: &WriteContext) -> Self {
-        if level.is_strict() && *context == WriteContext::Blind { Self::Announced } else { Self::Write }
+    pub fn of_repeatable(level: Level) -> Self {
+        if level.is_strict() { Self::Announced } else { Self::Write }
     }
 
     /// Whether each attempt must begin in time.
@@ -136,17 +136,6 @@ impl Nature {
     fn is_mutation(self) -> bool {
         self != Self::Read
     }
-}
-
-/// Returns the context for a client's own retry of `write`. A blind put that is retried at a weak level replaces
-/// nothing, so a put in a session names what the session has seen. The session has not changed since the first attempt.
-#[must_use]
-pub fn context_of_retry(write: &WriteRequest) -> WriteContext {
-    let is_weak_blind =
-        write.context == WriteContext::Blind && write.edit.is_none() && Nature::of_write(write) == Nature::Write;
-    let session =
-        write.session.as_ref().filter(|seen| is_weak_blind && !seen.is_partial() && write.body.value().is_some());
-    session.cloned().map_or_else(|| write.context.clone(), WriteContext::Seen)
 }
 
 /// The index of an attempt, from 0. Unlike the [`Attempt`] number, it differs for any two attempts.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::page::{Page, PageId};
+use crate::ProtocolVersion;
 use crate::limits::VALUE_BYTES_MAX;
 use crate::options::Options;
 use crate::version::siblings::Joined;
@@ -97,8 +98,8 @@ pub struct WorkingSet {
     pages: Option<Box<Pages>>,
     /// Why the last attempt has failed.
     pub fault: Option<Fault>,
-    /// Whether the cluster version allows pages.
-    pub may_page: bool,
+    /// The cluster version, which says what forms the work may store.
+    pub version: ProtocolVersion,
     /// Whether the work gives up early. Set while the key is catching up, when work on the key is likely to be in vain.
     pub fails_fast: bool,
     /// The protocol options.
@@ -126,8 +127,8 @@ impl WorkingSet {
     /// Creates a working set without pages.
     #[must_use]
     #[inline]
-    pub fn new(may_page: bool, options: Options) -> Self {
-        Self { may_page, options, ..Self::default() }
+    pub fn new(version: ProtocolVersion, options: Options) -> Self {
+        Self { version, options, ..Self::default() }
     }
 
     /// Adds a page.
@@ -293,8 +294,8 @@ impl Pager<'_> {
         self.set.borrow().merged.clone()
     }
 
-    pub(crate) fn may_page(&self) -> bool {
-        self.set.borrow().may_page
+    pub(crate) fn version(&self) -> ProtocolVersion {
+        self.set.borrow().version
     }
 
     /// How much of a limit on effort this attempt may use.

@@ -9,7 +9,8 @@
 //!   which then has seen them. The sequence number grows exactly if that changed anything.
 //! - *Expire*: values whose time is over leave the state before the operation is applied, by the proposer's clock. The
 //!   sequence number grows if there were any. So two clients whose nodes' clocks differ see one order.
-//! - *Put, delete*: the one live version is the new one; all others were seen, and are replaced.
+//! - *Put, delete*: the one live version is the new one; all others were seen, and are replaced. Only a put without a
+//!   condition or a fencing token is [blind](crate::Version::is_blind).
 //! - *Compare-and-set*: as a put, if what it expects holds; tombstones do not count as live values.
 //! - *A function*: as a put of what it makes of the one live value, or of none. The value expires when it did before,
 //!   unless the function names an expiry.
@@ -26,6 +27,7 @@
 //! Sources: *CASPaxos* §2.2 (change functions); Burrows, *Chubby* (OSDI'06) §2.4 (sequencers, here tokens).
 
 use std::borrow::Cow;
+use std::convert::identity;
 use std::fmt;
 use std::sync::Arc;
 
@@ -358,12 +360,18 @@ impl PaxosState {
             | Change::Poll
             | Change::Outcome { .. } => (self.clone(), Effect::Applied(None)),
             Change::End { before_ms } => (self.ended(*before_ms, author.ballot), Effect::Applied(None)),
-            Change::Write(body) => (self.with(body, None, author, pager), Effect::Applied(None)),
+            Change::Write(body) => {
+                let is_blind = pager.version().has_plain_values();
+                (self.with(body, author, |writer| Writer { is_blind, ..writer }, pager), Effect::Applied(None))
+            }
             Change::Cas { expect, body } if self.meets(expect, pager) => {
                 (self.updated(body, author, pager), Effect::Applied(None))
             }
             Change::Cas { .. } => (self.clone(), Effect::CasFailed),
-            Change::Fenced { fence, change } => self.fenced(*fence, || self.apply(change, author, pager)),
+            Change::Fenced { fence, change } => self.fenced(*fence, || match &**change {
+                Change::Write(body) => (self.with(body, author, identity, pager), Effect::Applied(None)),
+                change => self.apply(change, author, pager),
+            }),
             Change::Modify(function) => match self.modified(function, author, pager) {
                 Ok((next, result)) => (next, Effect::Applied(result)),
                 Err(inapplicable) => (self.clone(), Effect::Inapplicable(inapplicable)),
@@ -473,24 +481,25 @@ impl PaxosState {
         Self { inc, seq: self.seq + 1, siblings, once: self.once.clone(), fence, votes: self.votes.clone() }
     }
 
-    /// Returns the state with one new version in place of all existing versions. The version has a new stamp, unless
-    /// one is `kept`.
-    fn with(&self, body: &Body, kept: Option<Hlc>, author: Authorship, pager: &Pager<'_>) -> Self {
+    /// Returns the state with one new version in place of all existing versions. `adjust` may change the new stamp,
+    /// or make the version blind.
+    fn with(&self, body: &Body, author: Authorship, adjust: impl FnOnce(Writer) -> Writer, pager: &Pager<'_>) -> Self {
         let base = self.past_lost_dots(author.ballot);
-        let writer = base.writer(author);
-        let writer = Writer { hlc: kept.unwrap_or(writer.hlc), ..writer };
+        let writer = adjust(base.writer(author));
         base.next(base.siblings.for_replacing(pager).replaced(body, writer), author)
     }
 
     /// Returns the state after a write that may depend on the value, with one version in place of all others. If the
-    /// write only renews the expiry, the value keeps its stamp: an eventual put that this state has not seen must stay
-    /// the newer sibling.
+    /// write only renews the expiry, the value keeps its stamp and stays blind: an eventual put that this state has not
+    /// seen must still overwrite it.
     pub(crate) fn updated(&self, body: &Body, author: Authorship, pager: &Pager<'_>) -> Self {
         let has_expiry = body.expires_ms().or(self.siblings.expires_ms()).is_some();
         let may_renew = has_expiry && !self.siblings.is_hidden() && !pager.options().has(Defect::RenewalStampedAnew);
         let newest = may_renew.then(|| self.siblings.shown(true).pop()).flatten();
-        let kept = newest.filter(|(_, old)| old.body.expiring(body.expires_ms()) == *body).map(|(_, old)| old.hlc);
-        self.with(body, kept, author, pager)
+        let kept = newest.filter(|(_, old)| old.body.expiring(body.expires_ms()) == *body);
+        let renewed =
+            |writer| kept.map_or(writer, |(_, old)| Writer { hlc: old.hlc, is_blind: old.is_blind, ..writer });
+        self.with(body, author, renewed, pager)
     }
 
     /// The staged version after further commands, and their result. All pieces have the dot of the next version.

@@ -235,7 +235,8 @@ impl Cluster {
     /// Lets a replica have an eventual write.
     pub(super) fn write_eventually(&mut self, node: u64, n: u64, value: &'static str) {
         let dot = Dot { actor: Actor::Node { node: NodeId(node), epoch: KeyEpoch(1) }, n };
-        let version = Version { body: Body::Value(Bytes::from_static(value.as_bytes())), hlc: Hlc(n), op: None };
+        let version =
+            Version { body: Body::Value(Bytes::from_static(value.as_bytes())), hlc: Hlc(n), op: None, is_blind: false };
         let delta = Siblings::delta(Context::empty(), dot, version);
         self.store(node, delta);
     }

@@ -1,7 +1,7 @@
-//! The first round of a write: a blind write at a strict level reads a majority, and announces its dot to it.
+//! The first round of a write: a write at a strict level announces its dot to a majority, and a blind one reads it.
 //!
 //! **Promise.** An acknowledged blind write has replaced every write that was acknowledged at a strict level before the
-//! blind write began. No earlier attempt of the blind write comes back once a later write has replaced it. A blind
+//! blind write began. No earlier attempt of an acknowledged write comes back once a later write has replaced it. A
 //! write replaces no write that had seen it. A command that may be retried, such as `HSET`, announces its dot too.
 //!
 //! **Rules.**
@@ -12,11 +12,16 @@
 //!   passed.
 //! - *Upon a dot of another attempt that may still begin*: the retry waits until it cannot. So a write covers only dots
 //!   that were applied before it or never are, and two attempts never remove each other.
-//! - *Upon a replica whose notes do not reach back to the operation*: the retry waits a while for the other replicas.
+//! - *Upon a replica whose notes do not reach back to the operation*: the retry waits for the other replicas. If
+//!   no majority has such notes, the retry needs an answer from every replica, since any may hold an attempt.
 //! - *Upon all replicas naming every attempt that they have stored*, which they can after a restart too: the retry
 //!   needs no notes of a majority. No reader has seen an attempt that no replica has stored.
 //! - *Upon a dot that its own coordinator has withdrawn*: leave it out, since it was not applied. A retry that finds
 //!   only some of its attempts waits a while to hear that, because it would otherwise write its value again.
+//! - *Upon a covered dot of a write with a context*: that attempt was replaced only if a replica has stored it. A later
+//!   write of its series may have covered the dot as unused, and unlike a blind write it replaces nothing unseen.
+//!
+//! An [`Offer`] is an announcement that brings the write along.
 //!
 //! **Why.** An attempt that has stored anything was announced to a majority, so every retry learns that attempt's dot.
 
@@ -27,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use super::tally::{Needed, Progress, Tally};
 use crate::replica::Retry;
-use crate::{Actor, Context, Dot, OpId, Options, Siblings, Tick};
+use crate::{Actor, Context, Defect, Dot, KeyRecord, OpId, Options, Siblings, Tick};
 
 /// The announcement of a write, which a coordinator sends to the replicas before it writes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -54,6 +59,40 @@ impl Announcement {
     }
 }
 
+/// An announcement together with the write, which a replica stores at once if that is safe. `write/offer.rs` has the
+/// rules.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Offer {
+    /// The announcement, which the replica notes whether or not it stores the write.
+    pub write: Announcement,
+    /// The write, as the coordinator has drafted it from its own replica.
+    pub delta: Siblings,
+    /// Whether the write must replace all that the replica holds.
+    pub is_blind: bool,
+    /// The start deadline, in ticks of the receiver. The network converts it from the sender's clock.
+    pub begin_by: u64,
+}
+
+impl Offer {
+    /// Whether a replica with this record stores the write, if the offer is in time.
+    pub(crate) fn fits(&self, record: &KeyRecord, options: Options) -> bool {
+        let replaces_all =
+            || self.delta.context().includes(record.eventual.context()) && !record.may_hide_write(options);
+        let must_replace_all = self.is_blind && !options.has(Defect::WriteOfferUnchecked);
+        record.eventual.is_plain() && (!must_replace_all || replaces_all())
+    }
+}
+
+/// What a replica knows of the attempts of an operation that it has stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct StoredAttempts {
+    /// The [recalled](Recalled) attempts include every attempt that the replica has stored within this many
+    /// microseconds.
+    pub micros: Option<u64>,
+    /// Whether the replica has stored an attempt. Its versions then have that attempt, or what has replaced it.
+    pub has_any: bool,
+}
+
 /// A replica's memory of the other attempts of an operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Recalled {
@@ -73,14 +112,25 @@ pub(super) struct OtherAttempts {
     complete: Tally,
     /// The replicas that have named every attempt that they have stored. All are needed.
     stored: Tally,
-    /// The dots that each complete replica has named.
+    /// The replicas that have answered. All are needed.
+    answered: Tally,
+    /// The dots that each replica has named.
     named: BTreeMap<NodeId, Vec<Dot>>,
+    /// Whether a replica has stored an attempt.
+    is_applied: bool,
 }
 
 impl OtherAttempts {
     pub(super) fn new(quorum: Tally, homes: &PreferenceList, options: Options) -> Self {
         let stored = Tally::new(homes.clone(), Needed::all(homes), options);
-        Self { dots: BTreeMap::new(), complete: quorum, stored, named: BTreeMap::new() }
+        Self {
+            dots: BTreeMap::new(),
+            complete: quorum,
+            answered: stored.clone(),
+            stored,
+            named: BTreeMap::new(),
+            is_applied: false,
+        }
     }
 
     /// Adds what a replica remembers. The operation began at most `age_micros` ago, if that is known.
@@ -90,22 +140,33 @@ impl OtherAttempts {
             let until = now.after(micros.saturating_add(micros / 50));
             self.dots.entry(*dot).and_modify(|known| *known = until.min(*known)).or_insert(until);
         }
+        self.named.insert(from, recalled.attempts.iter().map(|(dot, _)| *dot).collect());
+        self.answered.yes(from);
         if recalled.forgot_micros_ago.is_none_or(|ago| age_micros.is_some_and(|age| age < ago)) {
-            self.named.insert(from, recalled.attempts.iter().map(|(dot, _)| *dot).collect());
             self.complete.yes(from);
         }
     }
 
-    /// Records how far back in time a replica has named every attempt that it has stored.
-    pub(super) fn hear_of_stored(&mut self, from: NodeId, stored_micros: Option<u64>, age_micros: Option<u64>) {
-        if stored_micros.is_some_and(|micros| age_micros.is_some_and(|age| age < micros)) {
+    /// Records what a replica knows of the attempts that it has stored.
+    pub(super) fn hear_of_stored(&mut self, from: NodeId, stored: StoredAttempts, age_micros: Option<u64>) {
+        self.is_applied |= stored.has_any;
+        if stored.micros.is_some_and(|micros| age_micros.is_some_and(|age| age < micros)) {
             self.stored.yes(from);
         }
     }
 
-    /// Whether every attempt that has stored anything is known.
-    pub(super) fn is_complete(&self) -> bool {
-        self.complete.progress() == Progress::Met || self.stored.progress() == Progress::Met
+    /// Whether every attempt that has stored anything is known. `is_unclear` says which dots may have been covered
+    /// without being applied.
+    pub(super) fn is_complete(&self, is_unclear: impl Fn(Dot) -> bool) -> bool {
+        let is_clear = || self.is_applied || !self.dots.keys().any(|dot| is_unclear(*dot) && !self.is_withdrawn(*dot));
+        self.stored.progress() == Progress::Met || (self.complete.progress() == Progress::Met && is_clear())
+    }
+
+    /// Whether the coordinator of an attempt has said that the attempt was not applied. A coordinator that has lost
+    /// notes is believed only if another attempt was applied, and every replica has said what it holds.
+    fn is_withdrawn(&self, dot: Dot) -> bool {
+        let is_sure = |node| self.complete.has(node) || (self.is_applied && self.answered.progress() == Progress::Met);
+        self.named.iter().any(|(node, named)| is_of(*node, dot) && !named.contains(&dot) && is_sure(*node))
     }
 
     /// The last tick at which an attempt may begin that is not known to be over.
@@ -119,10 +180,9 @@ impl OtherAttempts {
         dots().any(|dot| is_of(node, dot) && !is_found(dot)) && dots().any(is_found)
     }
 
-    pub(super) fn to_retry(&self, is_found: impl Fn(Dot) -> bool) -> Retry {
-        let is_withdrawn = |dot| self.named.iter().any(|(node, named)| is_of(*node, dot) && !named.contains(&dot));
-        let earlier = self.dots.keys().copied().filter(|dot| !is_withdrawn(*dot) || is_found(*dot));
-        Retry { earlier: earlier.collect(), is_complete: self.is_complete() }
+    pub(super) fn to_retry(&self, is_found: impl Fn(Dot) -> bool, is_complete: bool) -> Retry {
+        let earlier = self.dots.keys().copied().filter(|dot| !self.is_withdrawn(*dot) || is_found(*dot));
+        Retry { earlier: earlier.collect(), is_complete, is_applied: self.is_applied }
     }
 }
 
@@ -152,7 +212,7 @@ mod tests {
             (1..=2).for_each(|node| others.hear(Tick(0), NodeId(node), &recalled(&[found, missing], None), None));
             assert!(others.depends_on(NodeId(3), |dot| dot == found) && !others.depends_on(NodeId(3), |_| false));
             others.hear(Tick(0), NodeId(3), &recalled(named, Some(forgot_micros_ago)), Some(1_000));
-            assert_eq!(others.to_retry(|dot| dot == found).earlier, [found, missing][..earlier]);
+            assert_eq!(others.to_retry(|dot| dot == found, true).earlier, [found, missing][..earlier]);
         }
     }
 }

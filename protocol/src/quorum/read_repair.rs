@@ -58,7 +58,7 @@ mod tests {
         Siblings::delta(
             context.clone(),
             dot,
-            Version { body: Body::Value(Bytes::from_static(b"v")), hlc: Hlc(1), op: None },
+            Version { body: Body::Value(Bytes::from_static(b"v")), hlc: Hlc(1), op: None, is_blind: false },
         )
     }
 

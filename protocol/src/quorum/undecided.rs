@@ -94,7 +94,11 @@ mod tests {
     #[test]
     fn one_linearizable_read_resolves_earlier_and_later_replies() {
         let dot = Dot { actor: Actor::Node { node: NodeId(1), epoch: KeyEpoch(1) }, n: 1 };
-        let chosen = Siblings::delta(Context::empty(), dot, Version { body: Body::Tombstone, hlc: Hlc(1), op: None });
+        let chosen = Siblings::delta(
+            Context::empty(),
+            dot,
+            Version { body: Body::Tombstone, hlc: Hlc(1), op: None, is_blind: false },
+        );
         let mut replies = UndecidedReplies::default();
         assert_eq!((replies.filter(undecided(1), true), replies.begins_read()), (None, true));
         assert_eq!((replies.filter(undecided(2), true), replies.begins_read()), (None, false));

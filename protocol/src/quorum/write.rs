@@ -1,12 +1,13 @@
 //! Quorum write: the coordinator's state machine for a put, a delete or a command on a collection.
 //!
 //! **Promise.** The answer is given once. `Ok` means that as many distinct replicas as the level needs hold the write
-//! durably (at `any`: that one durable copy exists). A failure is `NotApplied` only if the write got no dot and no
-//! earlier attempt may have been applied; everything else is `Unknown`.
+//! durably (at `any`: that one durable copy exists). A failure is `NotApplied` only if no replica can have the write,
+//! and no earlier attempt may have been applied; everything else is `Unknown`.
 //!
 //! **Rules.**
 //! - *Upon start*: if fewer replicas can be reached than the level needs, refuse at once; nothing is sent.
-//! - *Upon start*: [read first](first_round) if the write needs that. Then mint the dot here.
+//! - *Upon start*: [read first](first_round) if the write needs that. Then mint the dot here. An
+//!   [offered](offer) write does both in one round trip.
 //! - *Upon the dot*: send the delta to every replica that can be reached, at once and in parallel with making it
 //!   durable here; if the dot is lost here, its key epoch is not used again.
 //! - *Upon `Stored`*: count the replica once. *Upon refusal or unreachability*: count it as failed and keep a hint for
@@ -23,6 +24,7 @@
 //! Sources: Dynamo (SOSP'07) §4.5, §4.6.
 
 mod first_round;
+mod offer;
 
 use std::collections::BTreeSet;
 
@@ -30,7 +32,9 @@ use bytes::Bytes;
 use quorate_ring::{NodeId, RingEpoch};
 
 use self::first_round::FirstRound;
+use self::offer::Offering;
 use super::report::Reports;
+use crate::ProtocolVersion;
 use crate::api::failure::{Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
 use crate::defect::Defect;
 use crate::ids::{Attempt, Tick};
@@ -44,7 +48,7 @@ use crate::quorum::scope::ScopedLevel;
 use crate::quorum::size::WriteQuorum;
 use crate::quorum::tally::{Needed, Nodes, Progress, Tally};
 use crate::replica::record::Role;
-use crate::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, TooManySiblings};
+use crate::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, TooManySiblings};
 use crate::version::context::{Context, Dot};
 use crate::version::siblings::Siblings;
 
@@ -61,6 +65,8 @@ pub struct WritePlan {
     pub epoch: RingEpoch,
     /// The ring epoch at which the key's replicas last changed.
     pub since: RingEpoch,
+    /// The cluster version.
+    pub version: ProtocolVersion,
     /// The replicas that must store the write.
     pub quorum: WriteQuorum,
     /// Replicas known to be unreachable.
@@ -71,6 +77,9 @@ pub struct WritePlan {
     pub attempt: Attempt,
     /// The announcement with the write's reserved dot, if the write announces one.
     pub announcement: Option<Box<Announcement>>,
+    /// The peers to which an announced write is offered, each of which is a majority together with this node. Empty for
+    /// a write in two rounds.
+    pub offer_to: Nodes,
     /// The last tick at which the write may get its dot.
     pub begin_by: Option<Tick>,
     /// The latest tick at which the write must be answered.
@@ -78,6 +87,7 @@ pub struct WritePlan {
     /// How long to wait for an acknowledgement before a hint is kept, in microseconds.
     pub hint_after_micros: u64,
     /// How long a retry at a weak level waits for a majority, in microseconds. With `None`, the retry needs a majority.
+    /// An offered write waits as long for its coordinator's copy.
     pub search_micros: Option<u64>,
     /// The protocol options.
     pub options: Options,
@@ -138,6 +148,7 @@ enum Phase {
 pub struct Write {
     plan: WritePlan,
     phase: Phase,
+    offering: Offering,
     acks: Tally,
     hints_kept: BTreeSet<NodeId>,
     hints_refused: BTreeSet<NodeId>,
@@ -165,6 +176,7 @@ impl Write {
             acks: plan.quorum.tally(plan.options),
             reports: Reports::new(homes, now),
             phase: Phase::Planned,
+            offering: if plan.offer_to.is_empty() { Offering::None } else { Offering::Planned },
             hints_kept: BTreeSet::new(),
             hints_refused: BTreeSet::new(),
             hints_asked: BTreeSet::new(),
@@ -213,10 +225,16 @@ impl Write {
         }
         match input {
             Input::Start => self.start(now, out),
+            Input::Minted(draft) if self.offering == Offering::Drafting => self.drafted(now, *draft, out),
             Input::Minted(minted) => self.minted(now, *minted, out),
-            Input::MintRefused(refusal) => self.mint_refused(refusal, out),
-            Input::Reply { from, reply } => self.reply(now, from, reply, out),
+            Input::MintRefused(refusal) => self.mint_refused(now, refusal, out),
+            Input::Reply { from, reply } => {
+                if !self.offer_answered(now, from, Some(&reply), out) {
+                    self.reply(now, from, reply, out);
+                }
+            }
             Input::PeerDown(node) => {
+                self.offer_answered(now, node, None, out);
                 self.reports.down(node, now);
                 self.lost(now, node, out);
             }
@@ -251,7 +269,13 @@ impl Write {
         self.acks = quorum.tally(self.plan.options);
         self.reports.moved(homes);
         self.held_back.clear();
-        self.plan = WritePlan { quorum, down, epoch, since, ..self.plan.clone() };
+        self.plan = WritePlan { quorum, down, epoch, since, offer_to: Nodes::new(), ..self.plan.clone() };
+        match &mut self.offering {
+            // The fate of the draft comes first.
+            Offering::Drafting | Offering::Sent { .. } => return Ok(()),
+            Offering::Accepted { awaited, .. } => awaited.clear(),
+            Offering::None | Offering::Planned => self.offering = Offering::None,
+        }
         match self.phase.clone() {
             Phase::Reading(_) => self.read_first(now, out),
             Phase::Replicating { delta, context } => self.replicate(now, delta, context, out),
@@ -313,8 +337,13 @@ impl Write {
         out.push(Effect::Mint { mint: Box::new(self.plan.mint.clone()), role: self.plan.role });
     }
 
-    fn mint_refused(&mut self, refusal: MintRefusal, out: &mut Out) {
-        if self.phase != Phase::Minting {
+    fn mint_refused(&mut self, now: Tick, refusal: MintRefusal, out: &mut Out) {
+        if let Offering::Accepted { .. } = self.offering {
+            let refusal = if let MintRefusal::Store(refusal) = refusal { refusal } else { Refusal::StoreFailed };
+            self.reports.refused(self.plan.me, refusal, now);
+            return self.lost(now, self.plan.me, out);
+        }
+        if self.phase != Phase::Minting && self.offering != Offering::Drafting {
             return;
         }
         self.phase = Phase::Refused;
@@ -330,6 +359,9 @@ impl Write {
             MintRefusal::Inapplicable(why) => WriteFailureCause::Reason(Reason::Inapplicable { why }),
             MintRefusal::Behind => WriteFailureCause::Reason(Reason::Behind),
             MintRefusal::NotDeleted => WriteFailureCause::Reason(Reason::NotDeleted),
+            MintRefusal::MayBeDeleted { deleted_ms } => {
+                WriteFailureCause::Reason(Reason::OpIdTooOld { horizon_ms: deleted_ms })
+            }
             MintRefusal::Store(Refusal::Overloaded) => WriteFailureCause::Reason(Reason::Overloaded),
             MintRefusal::Store(refusal) => WriteFailureCause::Reason(Reason::Refused { refusal }),
         };
@@ -355,7 +387,7 @@ impl Write {
         let homes = self.plan.quorum.homes().clone();
         let mut sent: Nodes = minted_here.then_some(self.plan.me).into_iter().collect();
         for node in homes.iter() {
-            if self.acks.has(node) || (minted_here && node == self.plan.me) {
+            if self.acks.has(node) || (minted_here && node == self.plan.me) || self.is_offered_to(node) {
                 continue;
             }
             if self.plan.down.contains(&node) || matches!(self.reports.status(node), Some(ReplicaStatus::Down)) {
@@ -394,7 +426,9 @@ impl Write {
                 self.reports.answered(from, now);
                 self.advance(now, out);
             }
-            (ReplicaReply::Refused(refusal), _) if Moved::is_past(self.plan.since, self.plan.epoch, &refusal) => {}
+            (ReplicaReply::Refused(refusal), _) if Moved::is_past(self.plan.since, self.plan.epoch, &refusal) => {
+                self.follow_offer(now, out);
+            }
             (ReplicaReply::Refused(refusal), Phase::Reading(_) | Phase::Replicating { .. }) => {
                 self.reports.refused(from, refusal, now);
                 self.lost(now, from, out);
@@ -405,6 +439,7 @@ impl Write {
                 | ReplicaReply::Undecided { .. }
                 | ReplicaReply::Recalled { .. }
                 | ReplicaReply::RecalledStored { .. }
+                | ReplicaReply::RecalledAll { .. }
                 | ReplicaReply::Same
                 | ReplicaReply::NothingNew
                 | ReplicaReply::Stored
@@ -478,6 +513,7 @@ impl Write {
             return;
         }
         match self.acks.progress() {
+            Progress::Met if self.awaits_own_copy() => {}
             Progress::Met => {
                 let context = context.clone();
                 self.succeed(now, context, false, out);
@@ -498,7 +534,21 @@ impl Write {
         }
     }
 
+    /// Handles the hedge timer: the write stops waiting for replicas that it can do without.
+    fn stop_waiting(&mut self, now: Tick, out: &mut Out) {
+        if let Phase::Reading(round) = &mut self.phase {
+            round.has_waited = true;
+            self.after_read(now, out);
+        } else if let Offering::Accepted { awaits_own, .. } = &mut self.offering {
+            *awaits_own = false;
+            self.advance(now, out);
+        }
+    }
+
     fn deadline(&mut self, now: Tick, out: &mut Out) {
+        if self.awaits_own_copy() {
+            self.stop_waiting(now, out);
+        }
         self.hint_unanswered(out);
         self.reports.deadline(now);
         if !self.answered {
@@ -520,7 +570,7 @@ impl Write {
 
     /// Returns the outcome of a write that this coordinator has not begun to apply.
     fn untouched(&self) -> Outcome {
-        if self.plan.attempt.is_retry() { Outcome::Unknown } else { Outcome::NotApplied }
+        if self.plan.attempt.is_retry() || self.may_be_at_peer() { Outcome::Unknown } else { Outcome::NotApplied }
     }
 
     fn succeed(&mut self, now: Tick, context: Context, hint_only: bool, out: &mut Out) {
@@ -537,8 +587,10 @@ impl Write {
             rounds: 0,
         };
         let dot = self.dot.expect("only what has a dot is spread");
-        // A retry's client also gets what its earlier attempts have replaced. Otherwise its session would stay partial.
-        let is_retried_put = self.plan.mint.basis.retry.is_some() && self.plan.mint.edit.is_none();
+        // The client of a blind retry also gets what the earlier attempts have replaced. Otherwise its session would stay
+        // partial.
+        let Mint { seen, edit, basis, .. } = &self.plan.mint;
+        let is_retried_put = basis.retry.is_some() && edit.is_none() && *seen == Seen::Blind;
         let sent = self.delta().filter(|_| is_retried_put);
         let context = sent.iter().fold(context, |context, delta| context.merged(&delta.context_of(dot)));
         let is_partial = self.delta().is_some_and(|delta| self.plan.mint.seen.leaves_partial(delta, &context))

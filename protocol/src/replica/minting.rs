@@ -2,11 +2,15 @@
 //!
 //! **Rules.**
 //! - *A blind write* replaces what its coordinator holds, what its [first round](crate::quorum::announce) has found,
-//!   what its session has seen, and its own earlier attempts. Any other write replaces its context.
+//!   what its session has seen, and its own earlier attempts. Any other write replaces its context, and its own earlier
+//!   attempts.
 //! - *Upon a retry that finds all its earlier attempts*: write back what was found. Others may have seen the write.
-//! - *Upon one that finds some*: replace only those attempts. A missing one may have replaced all that was found.
-//! - *Upon one that may not know all its attempts*: do the same. Only clocks could tell what had seen them.
-//! - *The stamp* of a write is above that of every version which its coordinator holds or has found.
+//! - *Upon one that finds some*: replace only those attempts, and the write's context. A missing one may have replaced
+//!   all that was found.
+//! - *Upon one that may not know all its attempts*: do the same. Only clocks could tell what had seen them. So the
+//!   value is not [blind](crate::Version::is_blind), and hides no other. If the key was deleted meanwhile, refuse.
+//! - *The stamp* of a write is above that of every version which its coordinator holds or has found. But a blind retry
+//!   that leaves versions in place is stamped as of its first attempt, so that it overwrites no later put.
 //! - *Upon too many live versions, too many bytes or too long a context*: refuse. A merge is never refused: what
 //!   several coordinators have taken at the same time may together have more bytes than can be read, until a write
 //!   replaces it.
@@ -26,7 +30,7 @@ use crate::limits::CONTEXT_LEN_MAX;
 use crate::machine::MintRefusal;
 use crate::notes::{Mark, Notes};
 use crate::pages::Pager;
-use crate::version::hlc::Hlc;
+use crate::version::hlc::{AHEAD_MS_MAX, Hlc};
 use crate::version::siblings::Writer;
 use crate::{Actor, Body, Context, Defect, Dot, KeyEpoch, OpId, Options, Siblings};
 
@@ -91,6 +95,23 @@ pub struct Basis {
     pub unused: Vec<Dot>,
     /// What is known of the earlier attempts. Set only for an announced retry.
     pub retry: Option<Retry>,
+    /// Whether the write is the retry of a blind write that announces nothing. Such a retry replaces only what its
+    /// session has seen.
+    pub was_blind: bool,
+    /// Whether the write is drafted, stored, or both.
+    pub minting: Minting,
+}
+
+/// The steps of minting. An [offered](crate::quorum::announce::Offer) write takes them one after the other.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Minting {
+    /// Draft the write, and store it.
+    #[default]
+    Whole,
+    /// Only draft the write. The record stays as it is.
+    Draft,
+    /// Store this draft, which a peer has accepted.
+    Accepted(Box<Minted>),
 }
 
 /// The replicas' information about the other attempts of a retried write.
@@ -100,6 +121,8 @@ pub struct Retry {
     pub earlier: Vec<Dot>,
     /// Whether `earlier` includes every attempt that has stored anything.
     pub is_complete: bool,
+    /// Whether a replica that has answered has stored an attempt.
+    pub is_applied: bool,
 }
 
 impl Basis {
@@ -187,6 +210,11 @@ pub fn mint(
     notes: &mut Notes,
     pager: &Pager<'_>,
 ) -> Result<Minted, MintRefusal> {
+    if let Minting::Accepted(draft) = &mint.basis.minting {
+        record.eventual.merge(&draft.delta);
+        record.eventual.join_layers(pager);
+        return Ok(Minted::clone(draft));
+    }
     let changes_epoch = !options.has(Defect::DotFromContext);
     let (dot, own) = mint.basis.dot.map(|dot| (dot, record.own)).unwrap_or_else(|| {
         let own = next_own(record.own, fresh.map(|epoch| if changes_epoch { epoch } else { KeyEpoch(0) }));
@@ -198,19 +226,25 @@ pub fn mint(
         return Err(MintRefusal::Store(Refusal::Expired));
     }
     held.join_layers(pager);
-    let writer = Writer { options, ..Writer::new(dot, held.stamp_after(mint.hlc, options), mint.op) };
-    let work = Minting { stored: &record.eventual, held, mint, writer, pager };
+    let has_no_context = mint.seen == Seen::Blind || options.has(Defect::ContextWriteOverwritten);
+    let is_blind =
+        (has_no_context || mint.basis.was_blind) && mint.edit.is_none() && pager.version().has_plain_values();
+    let writer = Writer { is_blind, options, ..Writer::new(dot, held.stamp_after(mint.hlc, options), mint.op) };
+    let work = Work { stored: &record.eventual, held, mint, writer, pager };
     let (after, minted) = match (&mint.edit, &mint.basis.retry) {
         (Some(edit), _) => work.edit(edit),
         (None, Some(retry)) => work.retry(retry, notes),
+        (None, None) if mint.basis.was_blind => work.as_of_first_attempt().put(notes),
         (None, None) => work.put(notes),
     }?;
-    (record.own, record.eventual) = (own, after);
+    if mint.basis.minting == Minting::Whole {
+        (record.own, record.eventual) = (own, after);
+    }
     Ok(minted)
 }
 
 /// The state of one write while its coordinator mints it.
-struct Minting<'a> {
+struct Work<'a> {
     /// The versions in the coordinator's record.
     stored: &'a Siblings,
     /// The stored versions, merged with those that the first round found. Values may be missing if the write replaces
@@ -224,62 +258,99 @@ struct Minting<'a> {
 /// The coordinator's versions after a write, and the write.
 type Applied = Result<(Siblings, Minted), MintRefusal>;
 
-impl Minting<'_> {
+impl Work<'_> {
     fn has(&self, defect: Defect) -> bool {
         self.writer.options.has(defect)
     }
 
     fn put(&self, notes: &mut Notes) -> Applied {
-        let Mint { seen, body, basis, may_count, .. } = self.mint;
-        let is_partial = matches!(seen, Seen::Partial(_));
-        let context = match seen {
-            Seen::Context(context) | Seen::Partial(context) => {
-                // A replica must have a count to record how much of it a write removes.
-                let must_have_seen = if is_partial { !self.has(Defect::PartialContextUnseen) } else { *may_count };
-                if must_have_seen && !self.held.context().includes(context) {
-                    return Err(MintRefusal::Behind);
-                }
-                context.clone()
-            }
-            Seen::Nothing if !self.has(Defect::BlindPutCoversUnseen) => Context::empty(),
-            Seen::Blind | Seen::Nothing => {
-                self.held.context().clone().merged(&basis.session).merged(&basis.unseen(self.writer.options))
-            }
-        };
+        let Mint { seen, body, basis, .. } = self.mint;
+        let replaces_all = *seen == Seen::Blind || (*seen == Seen::Nothing && self.has(Defect::BlindPutCoversUnseen));
+        let context = if replaces_all { self.held.context().clone().merged(&basis.session) } else { self.named()? };
+        let context = context.merged(&basis.unseen(self.writer.options));
         let covers_fields = !self.held.is_plain() && !self.has(Defect::DeleteDropsAhead);
         if *seen == Seen::Blind && covers_fields {
             let mut delta = self.held.for_replacing(self.pager).replaced(body, self.writer);
             delta.cover_all(&context);
             return self.store(delta, false, notes);
         }
-        self.replace(context, is_partial, notes)
+        self.replace(context, matches!(seen, Seen::Partial(_)), notes)
     }
 
-    /// Applies the retry of a blind put or delete.
-    fn retry(&self, retry: &Retry, notes: &mut Notes) -> Applied {
-        let live = self.mint.op.and_then(|op| self.held.dot_of(&op));
+    /// Returns the context that the client has named, which is empty for a blind write.
+    fn named(&self) -> Result<Context, MintRefusal> {
+        let (context, must_have_seen) = match &self.mint.seen {
+            // A replica must have a count to record how much of it a write removes.
+            Seen::Context(context) => (context, self.mint.may_count),
+            Seen::Partial(context) => (context, !self.has(Defect::PartialContextUnseen)),
+            Seen::Blind | Seen::Nothing => return Ok(Context::empty()),
+        };
+        let is_behind = must_have_seen && !self.held.context().includes(context);
+        if is_behind { Err(MintRefusal::Behind) } else { Ok(context.clone()) }
+    }
+
+    /// Applies the announced retry of a put or delete.
+    fn retry(mut self, retry: &Retry, notes: &mut Notes) -> Applied {
+        let (live, is_blind) = (self.mint.op.and_then(|op| self.held.dot_of(&op)), self.mint.seen == Seen::Blind);
         let earlier: Context = self.mint.basis.earlier().chain(live).collect();
-        let is_found = self.held.context().meets(&earlier) && !self.has(Defect::FoundAttemptIgnored);
+        let covered_is_replaced = is_blind || self.has(Defect::UnusedDotTakenForReplaced);
+        let is_replaced = covered_is_replaced && self.held.context().meets(&earlier);
+        let is_found = (live.is_some() || retry.is_applied || is_replaced) && !self.has(Defect::FoundAttemptIgnored);
         if is_found && self.held.context().includes(&earlier) {
             notes.sometimes(Mark::RetryFound);
-            return Ok(self.write_back(live));
+            return Ok(self.write_back(live, earlier));
         }
         notes.sometimes(Mark::RetryReapplied);
         if !is_found && retry.is_complete {
             return self.put(notes);
         }
-        if !is_found && self.mint.body == Body::Tombstone && self.held.has_value_at(self.mint.hlc.ms()) {
-            return Err(MintRefusal::NotDeleted);
+        if !is_found {
+            self.check_unsure()?;
+            self.writer.is_blind = false;
         }
-        self.replace(earlier, true, notes)
+        let seen = earlier.merged(&self.named()?);
+        self.as_of_first_attempt().replace(seen, true, notes)
+    }
+
+    /// Refuses a retry that does not know whether it was applied, if the retry could undo a later write.
+    fn check_unsure(&self) -> Result<(), MintRefusal> {
+        let Mint { seen, body, op, hlc, .. } = self.mint;
+        let has_value = self.held.has_value_at(hlc.ms());
+        if *body == Body::Tombstone {
+            return if *seen == Seen::Blind && has_value { Err(MintRefusal::NotDeleted) } else { Ok(()) };
+        }
+        let deleted_ms = self.held.stamps().max().filter(|_| !self.held.has_value()).map(Hlc::ms);
+        let may_be_later = |ms: &u64| op.is_some_and(|op| op.issued_ms <= ms + AHEAD_MS_MAX);
+        match deleted_ms.filter(may_be_later).filter(|_| self.pager.version().announces_all()) {
+            Some(deleted_ms) => Err(MintRefusal::MayBeDeleted { deleted_ms }),
+            None => Ok(()),
+        }
+    }
+
+    /// Stamps a blind retry that leaves versions in place. It overwrites the puts that were issued before it, and no
+    /// later ones, which may have seen its first attempt.
+    fn as_of_first_attempt(mut self) -> Self {
+        // The newest stamp says which type a key has.
+        self.writer.is_blind &= self.held.is_plain();
+        if let Some(op) = self.mint.op.filter(|_| self.writer.is_blind) {
+            let earlier = self.held.live().filter(|(_, it)| it.op.is_none_or(|it| it.issued_ms <= op.issued_ms));
+            let issued = Hlc::at_ms(op.issued_ms.min(self.mint.hlc.ms()));
+            self.writer.hlc = earlier.map(|(_, it)| Hlc(it.hlc.0.saturating_add(1))).fold(issued, Hlc::max);
+        }
+        self
     }
 
     /// Sends on what was found, and covers the new dot so that a further retry finds this attempt too.
-    fn write_back(&self, live: Option<Dot>) -> (Siblings, Minted) {
+    fn write_back(&self, live: Option<Dot>, earlier: Context) -> (Siblings, Minted) {
         let (mut after, dot) = (self.held.clone(), live.unwrap_or(self.writer.dot));
         after.cover(self.writer.dot);
         after.carry_new(self.pager);
-        let minted = Minted { dot, hlc: None, ..self.minted(&after, after.clone(), after.context_of(dot)) };
+        let context = match &self.mint.seen {
+            Seen::Blind => after.context_of(dot),
+            Seen::Context(seen) | Seen::Partial(seen) => earlier.merged(seen).with(dot),
+            Seen::Nothing => earlier.with(dot),
+        };
+        let minted = Minted { dot, hlc: None, ..self.minted(&after, after.clone(), context) };
         (after, minted)
     }
 

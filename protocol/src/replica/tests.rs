@@ -75,7 +75,11 @@ fn a_write_that_would_make_the_key_larger_than_an_answer_is_refused_and_one_that
     assert!(record.eventual.bytes() <= 600, "nothing was changed");
     let others: Siblings = (1..=9).fold(record.eventual.clone(), |all, n| {
         let dot = Dot { actor: Actor::Node { node: NodeId(2), epoch: KeyEpoch(1) }, n };
-        all.merged(&Siblings::delta(Context::empty(), dot, Version { body: Body::Tombstone, hlc: Hlc(1), op: None }))
+        all.merged(&Siblings::delta(
+            Context::empty(),
+            dot,
+            Version { body: Body::Tombstone, hlc: Hlc(1), op: None, is_blind: false },
+        ))
     });
     replicate(&mut record, &others, Options::default());
     assert!(record.eventual.bytes() > 1_000, "what others have taken is merged");

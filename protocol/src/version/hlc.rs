@@ -3,7 +3,7 @@
 //!
 //! **Promise.** Its stamp is never more than [`AHEAD_MS_MAX`] ahead of the wall clock. While the wall clock runs, or is
 //! set back by less than that, stamps grow strictly, and past every stamp that was followed. No safety argument rests
-//! on them: they order versions for display, and say how old something is.
+//! on them: they order siblings, choose among blind puts that have not seen each other, and say how old something is.
 //!
 //! So a wrong clock has no lasting effect on it. A stamp from further ahead is not followed, be it another node's or
 //! one that this clock itself gave out before it was set back. Only the key that has such a stamp
@@ -68,11 +68,13 @@ pub struct HybridClock {
 }
 
 impl HybridClock {
-    /// Gives out the next stamp, with the wall clock at `now_ms`.
-    pub fn tick(&mut self, now_ms: u64, options: Options) -> Hlc {
+    /// Gives out the next stamp, with the wall clock at `micros` after `now_ms`. Two nodes may stamp one put after
+    /// another within a millisecond, so the counter begins at that fraction.
+    pub fn tick(&mut self, now_ms: u64, micros: u64, options: Options) -> Hlc {
+        let now = Hlc(Hlc::at_ms(now_ms).0 + (micros << COUNTER_BITS) / 1_000);
         let next = Hlc(self.highest.0 + 1);
         let is_near = next.ms() <= now_ms.saturating_add(AHEAD_MS_MAX) || !may_step_back(options);
-        self.highest = Hlc::at_ms(now_ms).max(if is_near { next } else { Hlc::default() });
+        self.highest = now.max(if is_near { next } else { Hlc::default() });
         self.highest
     }
 
@@ -204,7 +206,7 @@ mod tests {
     use super::*;
 
     fn tick(clock: &mut HybridClock, now_ms: u64) -> Hlc {
-        clock.tick(now_ms, Options::default())
+        clock.tick(now_ms, 0, Options::default())
     }
 
     #[test]

@@ -22,12 +22,15 @@
 //! they merge, `edit.rs` how they change. A reader sees each as one more version. The entries of a large one lie in
 //! pages: see `paged.rs`.
 //!
+//! Of the values that blind puts have left, readers get only the newest: see `blind.rs`.
+//!
 //! Two live versions with one operation id are one write, applied twice by a retry. They are *shown* as one
 //! ([`Siblings::visible`]) but stored as two: dropping one inside `merge` would break associativity.
 //!
 //! Sources: Almeida, Baquero, Gonçalves, Preguiça, Fonte, *Scalable and Accurate Causality Tracking for Eventually
 //! Consistent Stores* (DAIS'14); Almeida, Shoker, Baquero, *Delta State Replicated Data Types* (2018).
 
+mod blind;
 mod crdt;
 mod digest;
 mod edit;
@@ -149,14 +152,18 @@ impl Body {
 }
 
 /// The version that one write created: its body, its time, and its operation.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
+#[serde(from = "encoding::DecodedVersion")]
 pub struct Version {
     /// The value, or that there is none.
     pub body: Body,
-    /// The coordinator's hybrid clock, for display order only.
+    /// The coordinator's hybrid clock. It orders siblings, and chooses among the values of blind puts.
     pub hlc: Hlc,
     /// The client's operation, by which a retry finds its own write.
     pub op: Option<OpId>,
+    /// Whether a put without a context wrote the version, so that a newer such put overwrites it. Since cluster version
+    /// 22.
+    pub is_blind: bool,
 }
 
 impl Version {
@@ -333,7 +340,7 @@ impl Siblings {
     #[must_use]
     pub fn bytes(&self) -> usize {
         /// The overhead of one version: a dot, a stamp, an operation id, the length of the value and its expiry.
-        const VERSION_BYTES: usize = DOT_BYTES + 70;
+        const VERSION_BYTES: usize = DOT_BYTES + 71;
         let values = self.0.live.values().map(|version| {
             let media_type = version.body.media_type().map_or(0, |_| MediaType::BYTES_MAX + 2);
             VERSION_BYTES + version.value().map_or(0, Bytes::len) + media_type
@@ -374,7 +381,7 @@ impl Siblings {
             let has_expired = self.0.expired(now_ms);
             self.0.shown().any(|(kind, _)| !has_expired(&Place::expiring_with(kind)))
         };
-        self.live().any(|(_, version)| version.value().is_some() && !version.has_expired(now_ms)) || has_item()
+        self.0.values().any(|(_, version)| !version.has_expired(now_ms)) || has_item()
     }
 
     /// Whether a value is live.
@@ -389,10 +396,10 @@ impl Siblings {
         self.live().filter_map(|(_, version)| version.body.expires_ms()).chain(self.0.collection_expires_ms()).min()
     }
 
-    /// Returns the latest expiry among the set's values that expire at all.
+    /// Returns the latest expiry among the set's values that expire at all, and are not overwritten.
     #[must_use]
     pub fn last_expires_ms(&self) -> Option<u64> {
-        self.live().filter_map(|(_, version)| version.body.expires_ms()).chain(self.0.collection_expires_ms()).max()
+        self.0.values().filter_map(|(_, version)| version.body.expires_ms()).chain(self.0.collection_expires_ms()).max()
     }
 
     /// Whether a value has expired at this time.
@@ -409,7 +416,7 @@ impl Siblings {
             let newest = content.newest_value();
             content.places.retain(|place, _, _| !has_expired(place));
             content.paged.take_if(|_| has_expired(&Place::Expiry));
-            content.live.retain(|_, version| !version.has_expired(now_ms));
+            content.drop_expired_values(now_ms);
             if let Some((_, stamp @ (_, dot))) = newest.filter(|(_, (_, dot))| content.knows(dot)) {
                 content.keep_hidden(stamp, dot);
             }
@@ -458,7 +465,8 @@ impl Siblings {
         without_others.filter(|_| self.is_plain()).unwrap_or_else(|| Context::empty().with(dot))
     }
 
-    /// The values to show, in the order of their clocks: tombstones hidden, one version per operation (its lowest dot).
+    /// The values to show, in the order of their clocks: no tombstones, one version per operation (its lowest dot), and
+    /// only the newest blind put.
     /// Counts are added to the newest. A collection is one value, with the dot and time of its newest entry.
     /// One in pages is its outline; [`Siblings::whole`] loads it.
     #[must_use]
@@ -485,7 +493,7 @@ impl Siblings {
                     body.holding(places.text(&Place::Value, body.value()).unwrap_or_default())
                 }
             };
-            shown.push((stamp.1, Cow::Owned(Version { body, hlc: stamp.0, op: None })));
+            shown.push((stamp.1, Cow::Owned(Version { body, hlc: stamp.0, op: None, is_blind: false })));
         }
         shown.sort_by_key(|(dot, version)| (version.hlc, *dot));
         shown
@@ -612,11 +620,10 @@ impl Content {
         self.known.merge(&other.known);
     }
 
-    /// The versions with a value, oldest first, one per operation.
+    /// The [values](Self::values), oldest first, one per operation.
     fn versions(&self) -> SmallVec<[(Dot, &Version); 1]> {
         let mut seen = BTreeSet::new();
-        let mut versions: SmallVec<[_; 1]> = (self.live.iter().map(|(dot, version)| (*dot, version)))
-            .filter(|(_, version)| version.value().is_some())
+        let mut versions: SmallVec<[_; 1]> = (self.values())
             .filter(|(_, version)| self.live.len() == 1 || version.op.is_none_or(|op| seen.insert(op)))
             .collect();
         versions.sort_by_key(|(dot, version)| (version.hlc, *dot));

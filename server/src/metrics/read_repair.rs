@@ -51,6 +51,7 @@ impl Repairs {
             | ReplicaReply::NothingNew
             | ReplicaReply::Recalled { .. }
             | ReplicaReply::RecalledStored { .. }
+            | ReplicaReply::RecalledAll { .. }
             | ReplicaReply::Refused(_) => false,
         };
         if has_it && let Some(kind) = self.under_way.remove(&from) {

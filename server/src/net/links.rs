@@ -223,9 +223,12 @@ impl Link {
     /// Sends a request, or answers it at once with `PeerDown` or `Overloaded`.
     fn send(&self, shard: usize, mut outgoing: Queued) {
         let connection = self.connection.load();
-        let Some(Connection { lanes, .. }) = connection.as_deref().filter(|_| self.is_up()) else {
+        let Some(connection @ Connection { lanes, .. }) = connection.as_deref().filter(|_| self.is_up()) else {
             return outgoing.reply.down();
         };
+        if let Some(begin_by) = outgoing.call.request.begin_by_mut() {
+            *begin_by = connection.tick_at(Tick(*begin_by));
+        }
         let (bytes, is_far) = (outgoing.call.bytes(), self.member.distance.is_far());
         let reserved = if is_far { self.far_memory.take_shared(bytes) } else { self.memory.take(bytes) };
         let Some(reservation) = reserved else {

@@ -212,7 +212,7 @@ async fn a_bucket_of_linearizable_writes_refuses_all_others_everywhere() {
             actor: quorate_protocol::Actor::Node { node: N2, epoch: quorate_protocol::KeyEpoch(1) },
             n: 1,
         },
-        quorate_protocol::Version { body: Body::Value(bytes("v")), hlc: Hlc(1), op: None },
+        quorate_protocol::Version { body: Body::Value(bytes("v")), hlc: Hlc(1), op: None, is_blind: false },
     );
     for is_hint in [false, true] {
         let request = ReplicaRequest::Replicate { strict: None, delta: delta.clone() };

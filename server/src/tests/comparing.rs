@@ -14,7 +14,7 @@ async fn is_taken(writes: impl Iterator<Item = (String, Bytes)>) {
     let nodes = [cluster.start(N1), cluster.start(N2)];
     let mut keys = Vec::new();
     for (epoch, (key, value)) in (1..).map(KeyEpoch).zip(writes) {
-        let version = Version { body: Body::Value(value), hlc: Hlc(1), op: None };
+        let version = Version { body: Body::Value(value), hlc: Hlc(1), op: None, is_blind: false };
         let delta = Siblings::delta(Context::empty(), Dot { actor: Actor::Node { node: N3, epoch }, n: 1 }, version);
         let request = ReplicaRequest::Replicate { strict: None, delta };
         let call = ReplicaCall { bucket: BucketId(0), key: key.clone().into(), micros_left: 0, request };

@@ -46,8 +46,8 @@ impl Clock for Recorder {
     fn now(&self) -> Tick {
         Tick(1)
     }
-    fn wall_ms(&self) -> u64 {
-        1
+    fn wall_micros(&self) -> u64 {
+        1_000
     }
     async fn sleep_until(&self, _: Tick) {}
     async fn yield_now(&self) {}

@@ -23,7 +23,7 @@ pub(super) async fn one_ahead(nodes: [TestNode; 3]) -> [TestNode; 3] {
         nodes[0].until_up(peer).await;
     }
     let dot = Dot { actor: Actor::Node { node: N2, epoch: KeyEpoch(1) }, n: 1 };
-    let version = Version { body: Body::Value(Bytes::from_static(b"v")), hlc: Hlc(1), op: None };
+    let version = Version { body: Body::Value(Bytes::from_static(b"v")), hlc: Hlc(1), op: None, is_blind: false };
     let request = ReplicaRequest::Replicate { strict: None, delta: Siblings::delta(Context::empty(), dot, version) };
     let call = ReplicaCall { bucket: BucketId(0), key: Bytes::from_static(b"k"), micros_left: 0, request };
     assert_eq!(super::serve_one(&nodes[1].server, &call, false).await, ReplicaReply::Stored);

@@ -126,6 +126,7 @@ fn name(request: &ReplicaRequest) -> Option<(&'static str, Option<Ballot>)> {
         },
         ReplicaRequest::Replicate { .. } => ("replicate", None),
         ReplicaRequest::Announce { .. } => ("announce", None),
+        ReplicaRequest::Offer { .. } => ("offer", None),
         _ => ("read", None),
     })
 }

@@ -14,7 +14,7 @@ use quorate_protocol::membership::incarnation::{IncarnationId, Position, Sightin
 use quorate_protocol::membership::layout::{Contact, DiskState, Group, LayoutChange, View};
 use quorate_protocol::paxos::message::{OfferBasis, Promise};
 use quorate_protocol::paxos::{Ballot, Change, Function, PaxosReply, PaxosRequest};
-use quorate_protocol::quorum::announce::Recalled;
+use quorate_protocol::quorum::announce::{Recalled, StoredAttempts};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::transaction::key_names::{KeyNames, Role};
 use quorate_protocol::transaction::votes::{KeyName, Stage, Update};
@@ -63,7 +63,11 @@ fn messages(lines: &mut String) {
     line(lines, "witness", &TaskRequest::Witness(Box::new(request)));
     line(lines, "holds", &TaskRequest::Holds(Sighting { run: IncarnationId(6), position: Position(7) }));
     line(lines, "held", &TaskResponse::Holds(true));
-    let reply = ReplicaReply::State { siblings: Siblings::empty() }.recalling(Recalled::default(), Some(300));
+    let reply = ReplicaReply::State { siblings: Siblings::empty() }.recalling(
+        Recalled::default(),
+        StoredAttempts { micros: Some(300), has_any: true },
+        ProtocolVersion::V21,
+    );
     line(lines, "recalled with traces", &reply);
     line(lines, "heal after", &LayoutChange::HealAfter(300));
     line(lines, "view", &TaskRequest::View);

@@ -13,7 +13,8 @@ use crate::message::Key;
 impl Image {
     /// Works on the pages of a key. None if one is missing.
     pub(crate) fn with_pages<T>(&self, key: Key, options: Options, work: impl FnOnce(&Pager<'_>) -> T) -> Option<T> {
-        WorkingSet::new(true, Options { defect: None, ..options }).run(&|id| self.pages.get(&(key, id)).cloned(), work)
+        WorkingSet::new(quorate_protocol::ProtocolVersion::NEWEST, Options { defect: None, ..options })
+            .run(&|id| self.pages.get(&(key, id)).cloned(), work)
     }
 
     /// Checks that a key has the pages that its record needs, and other pages only if the key is marked.

@@ -56,8 +56,8 @@ impl Clock for Handle {
         })
     }
 
-    fn wall_ms(&self) -> u64 {
-        self.with(|node, env| node.wall_ms(env))
+    fn wall_micros(&self) -> u64 {
+        self.with(|node, env| node.wall_ms(env) * 1_000)
     }
 
     async fn yield_now(&self) {}

@@ -9,7 +9,7 @@ use quorate_protocol::machine::Input;
 use quorate_protocol::notes::{Mark, Notes};
 use quorate_protocol::paxos::{PaxosReply, PaxosRequest};
 use quorate_protocol::replica::record::Role;
-use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, apply};
+use quorate_protocol::replica::{Mint, Minted, Minting, Refusal, ReplicaReply, ReplicaRequest, Seen, apply};
 use quorate_protocol::version::siblings::Known;
 use quorate_protocol::{Actor, KeyRecord, Siblings};
 
@@ -105,6 +105,9 @@ impl Node {
             let is_short = long.eventual.is_settled() && long.eventual.is_paged() == after.eventual.is_paged();
             assert!(after == long || !is_short, "the short way of a Learn leads where the long one does");
         }
+        if let (ReplicaRequest::Offer { offer, .. }, ReplicaReply::Stored) = (request, reply) {
+            env.actions.push(Action::OfferStored(key, offer.write.dot));
+        }
         if *reply == ReplicaReply::Refused(Refusal::BallotUsedTwice) {
             env.actions.push(Action::Chain(key, Sight::BallotTwice));
         }
@@ -129,13 +132,20 @@ impl Node {
         let (is_stored, retry) = (held.is_some(), write.basis.retry.as_ref());
         let supersedes = retry.map_or(Vec::new(), |retry| retry.earlier.clone());
         env.actions.extend(write.op.filter(|_| retry.is_some_and(|it| !it.is_complete)).map(Action::RetriedUnsure));
+        let known = held.as_ref().map(|it| it.context().clone()).unwrap_or_default();
         let sends_all = retry.is_some() || matches!(write.seen, Seen::Partial(_));
-        if let Minted { dot, hlc: Some(hlc), is_retry, .. } = *minted {
-            if !is_retry && held.iter().filter(|it| it.is_settled()).flat_map(Siblings::stamps).any(|it| it >= hlc) {
+        if let Minting::Accepted(_) = write.basis.minting {
+            // The draft was recorded.
+        } else if let Minted { dot, hlc: Some(hlc), is_retry, .. } = *minted {
+            let is_dated_back =
+                is_retry || write.basis.was_blind || retry.is_some_and(|_| !minted.context.includes(&known));
+            if !is_dated_back && held.iter().filter(|it| it.is_settled()).flat_map(Siblings::stamps).any(|it| it >= hlc)
+            {
                 let words = format!("{dot} of {key} is not stamped after the versions that its coordinator knew");
                 env.actions.push(Action::Broken(Violation::new("stamp-wrong", words)));
             }
-            env.actions.push(Action::Minted(MintRecord {
+            let action = if write.basis.minting == Minting::Draft { Action::Drafted } else { Action::Minted };
+            env.actions.push(action(MintRecord {
                 key,
                 dot,
                 op: write.op,

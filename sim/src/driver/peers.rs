@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use quorate_node::coordinator::OFFER_FROM_MICROS;
 use quorate_node::membership::peers::Peer;
 use quorate_node::message::NoAnswer;
 use quorate_protocol::machine::Input;
@@ -116,6 +117,8 @@ impl Node {
                     link.peer.measured(2 * env.options.far_micros() + env.options.network.delay_micros_max);
                 } else if env.options.judges_availability() {
                     link.peer.measured(2 * env.run.since(*read_at));
+                } else {
+                    link.peer.measured(OFFER_FROM_MICROS);
                 }
                 if *uses_you && sender.remembers == Some(own) {
                     link.peer.update(|it| it.uses_this_node(run));

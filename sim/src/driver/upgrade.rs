@@ -37,6 +37,7 @@ impl Node {
             Payload::Replica { request: ReplicaRequest::SessionRead { .. }, .. } => {
                 self.binary() < ProtocolVersion::V21
             }
+            Payload::Replica { request: ReplicaRequest::Offer { .. }, .. } => self.binary() < ProtocolVersion::V22,
             _ => false,
         };
         if is_too_new && sender.remembers == Some(self.identity().run) && sender.knows_binary == self.binary() {

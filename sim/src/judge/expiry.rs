@@ -2,7 +2,8 @@
 //!
 //! An expired value is gone as if somebody had deleted it: no checker needs to know more. The time of the expiry is not
 //! quite certain, because clocks differ, and nobody was told. So the history records an expiry as an eventual delete of
-//! just that value, of unknown outcome. A separate rule checks that no value is shown after its expiry time.
+//! just that value, of unknown outcome. The values that a blind put overwrites expire with it. A separate rule checks
+//! that no value is shown after its expiry time.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,7 @@ const FIRST_PROCESS: u64 = 1_000;
 /// Finds values that were shown after they had expired, and adds to the history the deletes that stand for their
 /// expiry.
 pub(super) fn judge(recorder: &mut Recorder) -> Vec<Violation> {
-    let origin = recorder.origin.0 * 1_000;
+    let (origin, level) = (recorder.origin.0 * 1_000, recorder.history.names.word("one"));
     let nanos = |at_ms: u64| (at_ms.saturating_sub(WALL_BEGIN_MS) * 1_000_000).saturating_sub(origin);
     let (mut values, mut keys) = (BTreeMap::<ValueId, Nanos>::new(), BTreeMap::<KeyId, Nanos>::new());
     let mut ends: Vec<(&Operation, ValueId, Nanos)> = Vec::new();
@@ -46,7 +47,10 @@ pub(super) fn judge(recorder: &mut Recorder) -> Vec<Violation> {
         let of_key = recorder.history.operations.iter().filter(|other| other.key == operation.key);
         ends.extend(of_key.filter_map(|other| Some((operation, other.action.written()?, at))));
     }
-    let level = recorder.history.names.word("one");
+    let overwritten = ends.iter().flat_map(|&(operation, value, at)| {
+        recorder.overwritten_by(value).into_iter().map(move |older| (operation, older, at))
+    });
+    ends.extend(Vec::from_iter(overwritten));
     let delete = |(process, (operation, value, at)): (u64, (&Operation, ValueId, Nanos))| Operation {
         process,
         key: operation.key,

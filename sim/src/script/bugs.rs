@@ -23,7 +23,7 @@ macro_rules! told {
 }
 
 /// All planted bugs that have a script.
-pub const BUG_SCRIPTS: [BugScript; 50] = [
+pub const BUG_SCRIPTS: [BugScript; 52] = [
     told!(OldRoundJoined, "linearizable/joining_a_round_with_older_promises_is_caught"),
     told!(GoneDroppedAfterCrash, "versions/dropping_the_note_of_a_count_from_before_a_crash_is_caught"),
     told!(ReadContextNotPartial, "versions/taking_the_context_of_a_replica_with_a_gap_for_whole_is_caught"),
@@ -31,6 +31,8 @@ pub const BUG_SCRIPTS: [BugScript; 50] = [
     told!(StateSizeIgnored, "linearizable/agreeing_on_more_than_a_message_carries_is_caught"),
     told!(CleanStopAfterFullDisk, "disk/clean_stop_after_a_full_disk_is_caught"),
     told!(WriteMissesChosen, "linearizable/deleting_without_what_was_chosen_is_caught"),
+    told!(LateOfferStored, "retry/storing_a_late_offer_is_caught"),
+    told!(UnsureRetryGoesOn, "retry/going_on_without_all_replicas_is_caught"),
     told!(EarlierAttemptNotCovered, "retry/not_covering_a_stranded_attempt_is_caught"),
     told!(EarlierAnswerEndsWrite, "retry/ending_a_write_by_an_earlier_answer_is_caught"),
     told!(OldCopyAccepted, "identity/accepting_an_old_copy_of_a_disk_is_caught"),

@@ -19,7 +19,7 @@ pub(super) fn options(cast: &Cast) -> Options {
     let state_bytes_max = cast.state_bytes.unwrap_or(STATE_BYTES_MAX);
     let key = KeyOptions { workload, levels, write_mode: cast.bucket.unwrap_or_default(), syncs_weak: true };
     // A script steers both phases of a round.
-    let awkward = Awkward { never_offers: true, ..Awkward::default() };
+    let awkward = Awkward { never_offers: !cast.offers, ..Awkward::default() };
     Options {
         seed: 0,
         limits: Limits { defect: cast.defect, ..Limits::default() },
@@ -84,5 +84,6 @@ pub(super) fn options(cast: &Cast) -> Options {
         },
         core: CoreOptions { defect: cast.defect, state_bytes_max, awkward },
         is_scripted: true,
+        version: cast.version.map(quorate_protocol::ProtocolVersion),
     }
 }

@@ -70,6 +70,10 @@ pub(super) struct Cast {
     pub(super) state_bytes: Option<usize>,
     /// Whether keys can get other homes.
     pub(super) is_movable: bool,
+    /// The cluster version, if an upgrade is not finalised.
+    pub(super) version: Option<u16>,
+    /// Whether strict writes are offered.
+    pub(super) offers: bool,
     /// The key is a counter that merges.
     pub(super) is_counter: bool,
     /// The number of keys for which a fallback node remembers its dots, if it remembers any.
@@ -245,6 +249,8 @@ impl<'a> Words<'a> {
             bucket,
             state_bytes: self.named("state-bytes")?,
             is_movable: self.flag("movable"),
+            version: self.named("version")?,
+            offers: self.flag("offers"),
             is_counter: self.flag("counter"),
             fallback_keys: self.named("fallback-keys")?,
         })

@@ -33,7 +33,7 @@ export const actions = {
 };
 
 async function read(target) {
-  const response = await request(`/v1/kv/${target.place}?level=${level}`).catch((error) => {
+  const response = await request(`/v1/kv/${target.place}?level=${level}&siblings=true`).catch((error) => {
     if (error.status !== 404) throw error;
   });
   const body = await response?.text();

@@ -82,7 +82,7 @@ impl Exception {
 /// machine is suspended. The wall clock keeps running then. If the wall clock jumps, reads only fall back to `quorum`.
 fn age(then: Moment, now: Moment) -> u64 {
     let ticks = now.tick.since(then.tick);
-    (ticks + ticks.div_ceil(99)).max(now.wall_ms.saturating_sub(then.wall_ms).saturating_mul(1_000))
+    (ticks + ticks.div_ceil(99)).max(now.wall_micros.saturating_sub(then.wall_micros))
 }
 
 impl Checkpoint {
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn a_suspend_ages_a_checkpoint_and_a_clock_that_is_set_back_does_not_renew_it() {
-        let at = |tick, wall_ms| Moment { tick: Tick(tick), wall_ms };
+        let at = |tick, wall_ms: u64| Moment { tick: Tick(tick), wall_micros: wall_ms * 1_000 };
         assert_eq!([at(99, 9_000), at(99, 0)].map(|now| age(at(0, 5_000), now)), [4_000_000, 100]);
     }
 }

@@ -51,7 +51,7 @@ pub(crate) struct Fetcher {
 impl Fetcher {
     /// Creates a fetcher for one request, with a limit on the bytes fetched from peers.
     pub(crate) fn new(node: &Node<impl Env>) -> Self {
-        let set = WorkingSet::new(node.placement.map().layout.version().has_pages(), node.options());
+        let set = WorkingSet::new(node.placement.map().layout.version(), node.options());
         let bytes_left = Shape::of(node.options()).fetch_bytes;
         Self { set, bytes_left, source: None, pin: None, prefetches: true, memory: None }
     }

@@ -525,7 +525,9 @@ impl Scan {
         if self.plan.finishes && self.plan.level != Level::Linearizable {
             let is_decided = first.is_decided && held.iter().all(|other| other.is_decided);
             let siblings = held.iter().filter_map(|other| other.versions.siblings()).fold(siblings, Siblings::merged);
-            return is_decided.then(|| Found::new(siblings, None));
+            // A replica may have left out an expired value that overwrites this one.
+            let may_be_overwritten = siblings.has_blind_value() && held.iter().any(|it| it.versions != first.versions);
+            return (is_decided && !may_be_overwritten).then(|| Found::new(siblings, None));
         }
         let answered = answered.get(usize::from(first.partition.0)).copied().unwrap_or(0);
         let is_same = |other: &HeldKey| other.is_decided && other.versions == first.versions;

@@ -132,6 +132,9 @@ features! {
         has_linearizable_defaults else "The Redis port and `update` work at the bucket's level, by default `quorum`.",
         /// Whether a read gives one value for siblings that plain puts have left, and fails for other siblings.
         has_plain_values else "Plain puts that overlap leave siblings, and HTTP answers siblings with status 300.",
+        /// Whether every strict write is announced or offered, also one with a context.
+        announces_all else "A retried write with a context can return after a delete, and so can any retried write \
+            after a majority has restarted. A put at `quorum` without a context always takes two round trips.",
         /// Whether each write with an idempotency key stores a receipt.
         has_receipts else "An idempotency key of a single write is remembered for 10 seconds to 10 minutes. The same \
             key with other content names another write.",

@@ -429,6 +429,7 @@ fn a_one_round_trip_write_is_refused_where_an_eventual_version_came_in_between()
             body: Body::Value(bytes("e")),
             hlc: crate::version::hlc::Hlc(1),
             op: None,
+            is_blind: false,
         };
         let delta = crate::version::siblings::Siblings::delta(crate::version::context::Context::empty(), dot, version);
         cluster.record(node).eventual.merge(&delta);

@@ -24,7 +24,7 @@ fn applied(state: &PaxosState, change: &Change, counter: u64) -> PaxosState {
 
 fn eventual(n: u64, value: &'static str) -> Siblings {
     let dot = Dot { actor: Actor::Node { node: NodeId(2), epoch: KeyEpoch(1) }, n };
-    let version = Version { body: Body::Value(bytes(value)), hlc: Hlc(1), op: None };
+    let version = Version { body: Body::Value(bytes(value)), hlc: Hlc(1), op: None, is_blind: false };
     Siblings::delta(Context::empty(), dot, version)
 }
 
@@ -75,7 +75,12 @@ fn no_state_takes_more_bytes_than_it_says() {
     is_true(&state);
     for n in 0..20 {
         let dot = |n| Dot { actor: Actor::Node { node: NodeId(u64::MAX - n), epoch: KeyEpoch(u64::MAX) }, n: DOT_MAX };
-        let version = Version { body: Body::Value(Bytes::from(vec![7; 200])), hlc: Hlc(u64::MAX), op: author.op };
+        let version = Version {
+            body: Body::Value(Bytes::from(vec![7; 200])),
+            hlc: Hlc(u64::MAX),
+            op: author.op,
+            is_blind: false,
+        };
         state.siblings.merge(&Siblings::delta(Context::empty().with(dot(100 + n)), dot(n), version));
         let recorded = Recorded::Applied { token: state.token(), result: Some(Bytes::from(vec![7; 20])) };
         state = state
@@ -221,7 +226,11 @@ fn a_value_that_a_retried_put_left_under_two_dots_is_one_value() {
     let op = OpId { client: ClientId(1), lane: 0, seq: 1, issued_ms: 1 };
     let sent_through = |node| {
         let dot = Dot { actor: Actor::Node { node: NodeId(node), epoch: KeyEpoch(1) }, n: 1 };
-        Siblings::delta(Context::empty(), dot, Version { body: Body::Value(bytes("7")), hlc: Hlc(node), op: Some(op) })
+        Siblings::delta(
+            Context::empty(),
+            dot,
+            Version { body: Body::Value(bytes("7")), hlc: Hlc(node), op: Some(op), is_blind: false },
+        )
     };
     let state =
         PaxosState::default().absorb(&sent_through(1), author(1).ballot).absorb(&sent_through(2), author(1).ballot);

@@ -3,11 +3,12 @@
 //! **Rules.**
 //! - *A blind write or a command at a strict level* reads a majority, and applies to what that holds. So it sees all
 //!   that was acknowledged at such a level. If it can be retried, it [announces](crate::quorum::announce) its dot.
+//! - *A strict write with a context* only announces its dot. What the replicas hold matters to its retries alone.
 //! - *Upon its start deadline*: fail. It has stored nothing, and its client may go elsewhere.
 //! - *A retry that announces nothing* searches a majority for its operation. If some replica holds it, send that merged
 //!   state again, and count acknowledgements by the level. Otherwise write it with what the first attempt had seen; a
-//!   blind one as having seen nothing. So it can at worst bring a replaced write back as a sibling; it never
-//!   overwrites. Such a blind delete fails if the key has a value.
+//!   blind one with what its session had seen. So it can at worst bring a replaced write back; it replaces no later
+//!   write. Such a blind delete fails if the key has a value.
 //! - *Upon a retry whose level needs no majority, and no majority answers in time*: go on with the replies so far. At
 //!   such a level a majority may lack the first attempt too. A blind delete waits: it must know whether a value stays.
 
@@ -15,14 +16,14 @@ use std::collections::BTreeMap;
 
 use quorate_ring::NodeId;
 
-use super::{Out, Phase, Write, WriteFailureCause, WritePlan, small};
+use super::{Offering, Out, Phase, Write, WriteFailureCause, WritePlan, small};
 use crate::api::failure::Reason;
 use crate::machine::{Effect, Input, Timer};
 use crate::notes::Mark;
-use crate::quorum::announce::OtherAttempts;
+use crate::quorum::announce::{OtherAttempts, StoredAttempts};
 use crate::quorum::read_repair::Repair;
-use crate::quorum::tally::{Needed, Progress, Tally};
-use crate::replica::{Refusal, ReplicaReply, ReplicaRequest, Seen};
+use crate::quorum::tally::{Needed, Nodes, Progress, Tally};
+use crate::replica::{Mint, Refusal, ReplicaReply, ReplicaRequest, Seen};
 use crate::version::hlc::AHEAD_MS_MAX;
 use crate::{Body, Context, Defect, Dot, Siblings, Tick};
 
@@ -34,7 +35,7 @@ pub(super) struct FirstRound {
     /// The write's other attempts. Set only for an announced retry.
     others: Option<Box<OtherAttempts>>,
     /// Whether the first round has stopped waiting for replies that it can do without.
-    has_waited: bool,
+    pub(super) has_waited: bool,
 }
 
 impl Write {
@@ -44,29 +45,31 @@ impl Write {
     #[must_use]
     pub fn needs_chosen(&self) -> bool {
         let is_local = || self.plan.quorum.needed().is_local(self.plan.quorum.homes());
-        matches!(self.phase, Phase::Reading(_)) && !self.searches() && !is_local()
+        matches!(self.phase, Phase::Reading(_)) && self.plan.mint.seen == Seen::Blind && !self.searches() && !is_local()
     }
 
     /// Extracts from a reply what the replica remembers of other attempts. The driver calls this before any other step.
     #[inline]
     pub fn recall(&mut self, now: Tick, input: Input) -> Input {
-        let (from, siblings, is_undecided, recalled, stored_micros) = match input {
-            Input::Reply { from, reply: ReplicaReply::Recalled { siblings, is_undecided, recalled } } => {
-                (from, siblings, is_undecided, recalled, None)
+        let Input::Reply { from, reply } = input else { return input };
+        let (siblings, is_undecided, recalled, stored) = match reply {
+            ReplicaReply::Recalled { siblings, is_undecided, recalled } => {
+                (siblings, is_undecided, recalled, StoredAttempts::default())
             }
-            Input::Reply {
-                from,
-                reply: ReplicaReply::RecalledStored { siblings, is_undecided, recalled, stored_micros },
-            } => {
-                // The entries of a command leave no traces.
-                (from, siblings, is_undecided, recalled, self.plan.mint.edit.is_none().then_some(stored_micros))
+            ReplicaReply::RecalledStored { siblings, is_undecided, recalled, stored_micros } => {
+                (siblings, is_undecided, recalled, StoredAttempts { micros: Some(stored_micros), has_any: false })
             }
-            input => return input,
+            ReplicaReply::RecalledAll { siblings, is_undecided, recalled, stored } => {
+                (siblings, is_undecided, recalled, stored)
+            }
+            reply => return Input::Reply { from, reply },
         };
+        // The entries of a command leave no traces.
+        let stored = if self.plan.mint.edit.is_some() { StoredAttempts::default() } else { stored };
         let age_micros = self.age_micros(now);
         if let Phase::Reading(FirstRound { others: Some(others), .. }) = &mut self.phase {
             others.hear(now, from, &recalled, age_micros);
-            others.hear_of_stored(from, stored_micros, age_micros);
+            others.hear_of_stored(from, stored, age_micros);
         }
         Input::Reply { from, reply: ReplicaReply::found(siblings, is_undecided) }
     }
@@ -84,8 +87,8 @@ impl Write {
     }
 
     pub(super) fn reads_first(&self) -> bool {
-        let WritePlan { mint, level, .. } = &self.plan;
-        self.searches() || (level.is_strict() && mint.seen == Seen::Blind)
+        let WritePlan { mint, level, announcement, .. } = &self.plan;
+        self.searches() || announcement.is_some() || (level.is_strict() && mint.seen == Seen::Blind)
     }
 
     /// Whether the first round reads only to find an earlier attempt.
@@ -93,27 +96,21 @@ impl Write {
         self.plan.attempt.is_retry() && self.plan.announcement.is_none() && self.plan.mint.edit.is_none()
     }
 
-    /// Asks every replica that can be reached.
+    /// Begins the first round.
     pub(super) fn read_first(&mut self, now: Tick, out: &mut Out) {
-        let WritePlan { quorum, level, epoch, down, announcement, options, .. } = &self.plan;
+        let WritePlan { quorum, level, down, announcement, options, .. } = &self.plan;
         let (homes, needed) = (quorum.homes(), quorum.needed_to_read(*level));
         let mut tally = Tally::new(homes.clone(), needed, *options);
-        let others = announcement
-            .as_ref()
-            .filter(|it| it.is_retry)
-            .map(|_| Box::new(OtherAttempts::new(tally.clone(), homes, *options)));
-        for node in homes.iter() {
-            if down.contains(&node) || !needed.includes(homes, node) {
-                tally.no(node);
-                continue;
+        let is_retry = announcement.as_ref().is_some_and(|it| it.is_retry);
+        let others = is_retry.then(|| Box::new(OtherAttempts::new(tally.clone(), homes, *options)));
+        homes
+            .iter()
+            .filter(|node| down.contains(node) || !needed.includes(homes, *node))
+            .for_each(|node| tally.no(node));
+        for node in Nodes::from_iter(tally.open()) {
+            if self.offering != Offering::Planned || node == self.plan.me {
+                self.ask(node, out);
             }
-            self.reports.asked(node);
-            self.unanswered.push(node);
-            let request = match announcement {
-                Some(write) => ReplicaRequest::Announce { epoch: *epoch, write: write.clone() },
-                None => ReplicaRequest::Read { strict: quorum.strict_epoch() },
-            };
-            out.push(Effect::Send { to: node, request });
         }
         let begin_by = self.plan.begin_by.filter(|at| *at < self.plan.deadline && !self.searches());
         if let Some(at) = begin_by {
@@ -125,6 +122,23 @@ impl Write {
         }
         self.phase = Phase::Reading(FirstRound { tally, replies: BTreeMap::new(), others, has_waited: false });
         self.after_read(now, out);
+    }
+
+    /// Asks the replicas that an offer has left out, unless the first round has its majority.
+    pub(super) fn ask_unasked(&mut self, out: &mut Out) {
+        let Phase::Reading(FirstRound { tally, .. }) = &self.phase else { return };
+        let unasked = tally.open().filter(|node| tally.progress() != Progress::Met && !self.reports.is_waiting(*node));
+        Nodes::from_iter(unasked).into_iter().for_each(|node| self.ask(node, out));
+    }
+
+    fn ask(&mut self, node: NodeId, out: &mut Out) {
+        self.reports.asked(node);
+        self.unanswered.push(node);
+        let request = match &self.plan.announcement {
+            Some(write) => ReplicaRequest::Announce { epoch: self.plan.epoch, write: write.clone() },
+            None => ReplicaRequest::Read { strict: self.plan.quorum.strict_epoch() },
+        };
+        out.push(Effect::Send { to: node, request });
     }
 
     /// Counts a replica's reply.
@@ -139,34 +153,38 @@ impl Write {
         self.after_read(now, out);
     }
 
-    /// Handles the hedge timer: the first round stops waiting for slow replicas.
-    pub(super) fn stop_waiting(&mut self, now: Tick, out: &mut Out) {
-        if let Phase::Reading(round) = &mut self.phase {
-            round.has_waited = true;
-            self.after_read(now, out);
-        }
-    }
-
     /// Goes on after the read, once a majority has answered or cannot any more.
     pub(super) fn after_read(&mut self, now: Tick, out: &mut Out) {
+        if self.follow_offer(now, out) {
+            return;
+        }
         let Phase::Reading(FirstRound { tally, others, has_waited, .. }) = &self.phase else { return };
         let is_over = || *has_waited || tally.open().next().is_none();
         let is_late = || !self.searches() && self.plan.begin_by.is_some_and(|begin_by| begin_by < now);
         let knows_enough = |others: &OtherAttempts| {
             let is_found = |dot| self.has_found(dot);
-            others.is_complete() && !tally.open().any(|node| others.depends_on(node, is_found))
+            self.is_complete(others) && !tally.open().any(|node| others.depends_on(node, is_found))
+        };
+        let (needed, homes) = (self.plan.quorum.needed_to_read(self.plan.level), self.plan.quorum.homes());
+        let included = || homes.iter().filter(|node| needed.includes(homes, *node)).count();
+        let needs_all = |others: &OtherAttempts| {
+            let waits_for_all = self.plan.version.announces_all() && !self.plan.options.has(Defect::UnsureRetryGoesOn);
+            waits_for_all && !self.is_complete(others) && tally.count() < included()
         };
         match tally.progress() {
+            Progress::Met if others.as_deref().is_some_and(needs_all) => {
+                if is_late() || tally.open().next().is_none() {
+                    self.reports.deadline(now);
+                    self.refuse(Reason::Unavailable { needed: small(included()), answered: small(tally.count()) }, out);
+                }
+            }
             Progress::Met if others.as_deref().is_none_or(knows_enough) || is_over() => self.end_read(now, out),
             Progress::Pending | Progress::Lost if self.search_micros().is_some() => {
                 if is_over() {
                     self.end_read(now, out);
                 }
             }
-            Progress::Lost => {
-                let needed = self.plan.quorum.needed_to_read(self.plan.level).count();
-                self.refuse(Reason::Unavailable { needed, answered: small(tally.count()) }, out);
-            }
+            Progress::Lost => self.refuse(self.too_few_have_read(), out),
             Progress::Pending if is_late() => {
                 out.sometimes(Mark::BeganTooLate);
                 self.reports.deadline(now);
@@ -176,6 +194,28 @@ impl Write {
         }
     }
 
+    /// Returns why a write fails whose first round cannot be finished.
+    pub(super) fn too_few_have_read(&self) -> Reason {
+        let answered = if let Phase::Reading(round) = &self.phase { round.tally.count() } else { 0 };
+        let needed = self.plan.quorum.needed_to_read(self.plan.level).count();
+        Reason::Unavailable { needed, answered: small(answered).min(needed.saturating_sub(1)) }
+    }
+
+    /// Whether a retry knows what became of its other attempts.
+    fn is_complete(&self, others: &OtherAttempts) -> bool {
+        others.is_complete(|dot| self.plan.mint.seen != Seen::Blind && self.has_found(dot))
+    }
+
+    /// Returns the versions that the replicas have sent, if the write depends on them.
+    pub(super) fn found_so_far(&self) -> Option<Siblings> {
+        let (Phase::Reading(round), WritePlan { mint, attempt, options, .. }) = (&self.phase, &self.plan) else {
+            return None;
+        };
+        let unread = if mint.edit.is_some() { Defect::CommandWithoutLook } else { Defect::WriteWithoutRead };
+        let is_needed = (mint.seen == Seen::Blind || attempt.is_retry()) && !options.has(unread);
+        round.replies.values().filter(|_| is_needed).cloned().reduce(|all, next| all.merged(&next))
+    }
+
     /// Whether the coordinator or a replica that has answered has seen a dot.
     fn has_found(&self, dot: Dot) -> bool {
         let is_told = |round: &FirstRound| round.replies.values().any(|it| it.known().anywhere().covers(dot));
@@ -183,9 +223,11 @@ impl Write {
             || matches!(&self.phase, Phase::Reading(round) if is_told(round))
     }
 
-    fn refuse(&mut self, reason: Reason, out: &mut Out) {
-        self.phase = Phase::Refused;
-        self.fail(WriteFailureCause::Reason(reason), self.untouched(), out);
+    pub(super) fn refuse(&mut self, reason: Reason, out: &mut Out) {
+        (self.phase, self.over) = (Phase::Refused, true);
+        if !self.answered {
+            self.fail(WriteFailureCause::Reason(reason), self.untouched(), out);
+        }
     }
 
     /// Returns how long this write searches for its first attempt, if the write can do without a majority.
@@ -202,8 +244,8 @@ impl Write {
         if self.searches() {
             return self.end_search(now, Repair::decide(replies), out);
         }
-        let found = replies.values().cloned().reduce(|all, next| all.merged(&next));
-        let retry = others.as_ref().map(|it| it.to_retry(|dot| self.has_found(dot)));
+        let found = self.found_so_far();
+        let retry = others.as_ref().map(|it| it.to_retry(|dot| self.has_found(dot), self.is_complete(it)));
         let open_until = others.as_ref().and_then(|it| it.may_begin_until(|dot| self.has_found(dot)));
         if let Some(at) = open_until.filter(|until| *until > now) {
             if self.plan.begin_by.is_some_and(|begin_by| begin_by < at) {
@@ -211,9 +253,8 @@ impl Write {
             }
             return out.push(Effect::SetTimer { timer: Timer::Retry, at });
         }
-        let WritePlan { mint, announcement, options, .. } = &mut self.plan;
-        let unread = if mint.edit.is_some() { Defect::CommandWithoutLook } else { Defect::WriteWithoutRead };
-        mint.basis.found = found.filter(|_| !options.has(unread));
+        let WritePlan { mint, announcement, .. } = &mut self.plan;
+        mint.basis.found = found;
         mint.basis.dot = announcement.as_ref().map(|it| it.dot);
         mint.basis.retry = retry;
         self.mint(out);
@@ -224,7 +265,7 @@ impl Write {
         match self.plan.mint.op.and_then(|op| repair.merged.dot_of(&op)) {
             Some(dot) => self.send_again(now, repair, dot, out),
             None if self.would_delete_nothing(&repair) => self.refuse(Reason::NotDeleted, out),
-            None => self.apply_again(out),
+            None => self.apply_again(repair.merged, out),
         }
     }
 
@@ -259,10 +300,13 @@ impl Write {
     }
 
     /// The read did not find the first attempt. Writes again, without replacing anything that the client has not seen.
-    fn apply_again(&mut self, out: &mut Out) {
+    fn apply_again(&mut self, found: Siblings, out: &mut Out) {
         out.sometimes(Mark::RetryReapplied);
         if self.retry_replaces_nothing() {
-            self.plan.mint.seen = Seen::Nothing;
+            let Mint { seen, basis, .. } = &mut self.plan.mint;
+            let session = std::mem::take(&mut basis.session);
+            *seen = if session.is_empty() { Seen::Nothing } else { Seen::Context(session) };
+            (basis.found, basis.was_blind) = (Some(found).filter(Siblings::is_plain), true);
         }
         self.mint(out);
     }

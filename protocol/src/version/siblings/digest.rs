@@ -104,7 +104,8 @@ mod tests {
 
     #[test]
     fn sets_that_differ_have_different_digests() {
-        let write = |seen, dot, body| Siblings::delta(seen, dot, Version { body, hlc: Hlc(1), op: None });
+        let write =
+            |seen, dot, body| Siblings::delta(seen, dot, Version { body, hlc: Hlc(1), op: None, is_blind: false });
         let put = |seen, dot| write(seen, dot, Body::Value("v".into()));
         let [first, second] = [1, 2].map(|node| put(Context::empty(), dot(node, 1)));
         let both = first.clone().merged(&second);

@@ -51,6 +51,8 @@ pub struct Writer {
     pub op: Option<OpId>,
     /// Whether the operation may have been applied before, at the time `hlc`. A retry therefore replaces nothing newer.
     pub is_retry: bool,
+    /// Whether the value that the operation puts is [blind](Version::is_blind).
+    pub is_blind: bool,
     /// The protocol options.
     pub options: Options,
 }
@@ -59,7 +61,7 @@ impl Writer {
     /// Returns the writer for a first attempt.
     #[must_use]
     pub fn new(dot: Dot, hlc: Hlc, op: Option<OpId>) -> Self {
-        Self { dot, hlc, op, is_retry: false, options: Options::default() }
+        Self { dot, hlc, op, is_retry: false, is_blind: false, options: Options::default() }
     }
 
     fn is_paxos(&self) -> bool {
@@ -208,9 +210,9 @@ impl Siblings {
 }
 
 fn replaced(known: Known, places: Places, body: &Body, writer: Writer) -> Siblings {
-    let Writer { dot, hlc, op, options, .. } = writer;
+    let Writer { dot, hlc, op, is_blind, options, .. } = writer;
     if places.is_empty() && !known.is_ahead() && body.media_type().is_none() {
-        return Siblings::delta(known.seen, dot, Version { body: body.clone(), hlc, op });
+        return Siblings::delta(known.seen, dot, Version { body: body.clone(), hlc, op, is_blind });
     }
     let notes_counts = !options.has(Defect::DeleteDropsGone);
     let places = if notes_counts { places } else { Places::default() };
@@ -221,7 +223,7 @@ fn replaced(known: Known, places: Places, body: &Body, writer: Writer) -> Siblin
     // A collection leaves a tombstone beside its entries, by which a retry finds its first attempt.
     let whole = Collection::of(body).inspect(|whole| editor.fill(whole, body.expires_ms()));
     let body = if whole.is_some() { Body::Tombstone } else { body.clone() };
-    editor.content.live = SortedMap::of(dot, Version { body, hlc, op });
+    editor.content.live = SortedMap::of(dot, Version { body, hlc, op, is_blind });
     editor.content.known.insert(dot);
     Siblings(Arc::new(editor.content))
 }
@@ -403,9 +405,9 @@ impl<'a> Editor<'a> {
 
     /// Replaces all versions and their counts by one version.
     fn put_value(&mut self, body: &Body) {
-        let Writer { dot, hlc, op, .. } = self.writer;
+        let Writer { dot, hlc, op, is_blind, .. } = self.writer;
         self.erase(&Place::Value);
-        self.content.live = SortedMap::of(dot, Version { body: body.clone(), hlc, op });
+        self.content.live = SortedMap::of(dot, Version { body: body.clone(), hlc, op, is_blind });
     }
 
     fn add_score(&mut self, member: &Bytes, by: f64, only: Only) -> EditResult {
@@ -560,7 +562,7 @@ impl<'a> Editor<'a> {
     fn expire(&mut self, now_ms: u64) {
         let newest = self.content.newest_value();
         self.erase_all(self.content.expired(now_ms));
-        self.content.live.retain(|_, version| !version.has_expired(now_ms));
+        self.content.drop_expired_values(now_ms);
         newest.inspect(|(_, stamp)| self.content.keep_hidden(*stamp, self.writer.dot));
     }
 
@@ -573,10 +575,12 @@ impl<'a> Editor<'a> {
         }
     }
 
-    /// Changes the expiry of the plain value. The value keeps its stamp, so that a concurrent put stays the newer one.
+    /// Changes the expiry of the plain value. The value keeps its stamp and stays blind, so that a concurrent put
+    /// still overwrites it.
     fn renew(&mut self, value: Bytes, at_ms: Option<u64>) {
         let (writer, stamp) = (self.writer, self.content.newest_value());
         self.writer.hlc = stamp.map_or(writer.hlc, |(_, (hlc, _))| hlc);
+        self.writer.is_blind = matches!(self.content.versions()[..], [(_, Version { is_blind: true, .. })]);
         self.put_value(&self.newest().holding(value).expiring(at_ms));
         self.writer = writer;
     }

@@ -1,5 +1,5 @@
 //! The encoding of a sibling set. Paged entries follow the fields as one more of them, so a set without any has the
-//! bytes of protocol 18 and data format 12.
+//! bytes of protocol 18 and data format 12. So has a version that is not blind.
 
 use bytes::Bytes;
 use serde::ser::SerializeSeq;
@@ -7,12 +7,45 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::crdt::{Items, Known, Place};
 use super::paged::Paged;
-use super::{Content, Version};
+use super::{Body, Content, Version};
+use crate::OpId;
 use crate::version::context::Dot;
+use crate::version::hlc::Hlc;
 use crate::version::sorted::SortedMap;
 
 /// The index of [`Field::Paged`].
 const PAGED: u8 = 6;
+
+/// The encoded form of a version's operation id, and of whether the version is blind. The first two variants have the
+/// bytes of an `Option`.
+#[derive(Serialize, Deserialize)]
+enum Origin {
+    Anonymous,
+    Operation(OpId),
+    Blind(Option<OpId>),
+}
+
+#[derive(Deserialize)]
+pub(super) struct DecodedVersion(Body, Hlc, Origin);
+
+impl From<DecodedVersion> for Version {
+    fn from(DecodedVersion(body, hlc, origin): DecodedVersion) -> Self {
+        let (op, is_blind) = match origin {
+            Origin::Anonymous => (None, false),
+            Origin::Operation(op) => (Some(op), false),
+            Origin::Blind(op) => (op, true),
+        };
+        Self { body, hlc, op, is_blind }
+    }
+}
+
+impl Serialize for Version {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let origin =
+            if self.is_blind { Origin::Blind(self.op) } else { self.op.map_or(Origin::Anonymous, Origin::Operation) };
+        (&self.body, self.hlc, origin).serialize(serializer)
+    }
+}
 
 #[derive(Deserialize)]
 pub(super) struct Decoded(Known, SortedMap<Dot, Version>, Vec<Field>);

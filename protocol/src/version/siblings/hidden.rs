@@ -42,7 +42,7 @@ impl Content {
     /// stay.
     pub(super) fn keep_hidden(&mut self, newest: Stamp, dot: Dot) {
         if !self.is_hidden() && self.newest_value().is_some_and(|(_, left)| left < newest) {
-            self.live.insert(dot, Version { body: Body::Tombstone, hlc: newest.0, op: Some(EXPIRY) });
+            self.live.insert(dot, Version { body: Body::Tombstone, hlc: newest.0, op: Some(EXPIRY), is_blind: false });
         }
     }
 }

@@ -17,7 +17,7 @@ fn dot(node: u64, n: u64) -> Dot {
 }
 
 fn version(label: u64) -> Version {
-    Version { body: Body::Value(Bytes::from(label.to_string())), hlc: Hlc(label), op: None }
+    Version { body: Body::Value(Bytes::from(label.to_string())), hlc: Hlc(label), op: None, is_blind: false }
 }
 
 /// The reference model: which writes a replica knows of, each with the writes that it had seen. Live is what no known
@@ -164,7 +164,7 @@ fn what_a_write_has_seen_is_told_in_short_when_it_has_too_many_exceptions() {
 #[test]
 fn a_tombstone_hides_the_key_but_not_a_concurrent_value() {
     let first = Siblings::delta(Context::empty(), dot(1, 1), version(1));
-    let tombstone = Version { body: Body::Tombstone, hlc: Hlc(2), op: None };
+    let tombstone = Version { body: Body::Tombstone, hlc: Hlc(2), op: None, is_blind: false };
     let deleted = first.clone().merged(&Siblings::delta(first.context().clone(), dot(1, 2), tombstone));
     assert!(deleted.visible().is_empty());
     let concurrent = Siblings::delta(Context::empty(), dot(2, 1), version(3));

@@ -25,7 +25,8 @@ type Far = Transport<ClientMessage<PeerRequest>, Response<PeerResponse>, DuplexS
 /// A write of one of the largest values.
 fn large(server: &Server) -> Queued {
     let dot = Dot { actor: Actor::Node { node: N1, epoch: KeyEpoch(1) }, n: 1 };
-    let version = Version { body: Body::Value(vec![0; VALUE_BYTES_MAX].into()), hlc: Hlc(1), op: None };
+    let version =
+        Version { body: Body::Value(vec![0; VALUE_BYTES_MAX].into()), hlc: Hlc(1), op: None, is_blind: false };
     let request = ReplicaRequest::Replicate { strict: None, delta: Siblings::delta(Context::empty(), dot, version) };
     let call = ReplicaCall { bucket: BucketId(0), key: "k".into(), micros_left: 0, request };
     Queued {

@@ -156,8 +156,13 @@ mod tests {
     fn sample() -> KeyRecord {
         let dot = |node, n| Dot { actor: Actor::Node { node: NodeId(node), epoch: KeyEpoch(300) }, n };
         let op = OpId { client: ClientId(0x0102_0304), lane: 2, seq: 9, issued_ms: 1_700_000_000_000 };
-        let value = Version { body: Body::Value(Bytes::from_static(b"kingfisher")), hlc: Hlc(77), op: Some(op) };
-        let tombstone = Version { body: Body::Tombstone, hlc: Hlc(78), op: None };
+        let value = Version {
+            body: Body::Value(Bytes::from_static(b"kingfisher")),
+            hlc: Hlc(77),
+            op: Some(op),
+            is_blind: false,
+        };
+        let tombstone = Version { body: Body::Tombstone, hlc: Hlc(78), op: None, is_blind: false };
         let mut eventual = Siblings::delta(Context::empty().with(dot(1, 1)), dot(1, 2), value);
         eventual.merge(&Siblings::delta(Context::empty(), dot(2, 5), tombstone));
         KeyRecord { own: Some(OwnDots { epoch: KeyEpoch(300), n: 2 }), eventual, paxos: PaxosRecord::default() }
@@ -313,7 +318,12 @@ mod tests {
                         actor: Actor::Node { node: NodeId(u64::from(byte % 3)), epoch: KeyEpoch(1) },
                         n: counter,
                     };
-                    let version = Version { body: Body::Value(Bytes::from(vec![*byte])), hlc: Hlc(counter), op: None };
+                    let version = Version {
+                        body: Body::Value(Bytes::from(vec![*byte])),
+                        hlc: Hlc(counter),
+                        op: None,
+                        is_blind: false,
+                    };
                     record.eventual.merge(&Siblings::delta(Context::empty(), dot, version));
                 }
             }

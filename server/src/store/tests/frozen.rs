@@ -36,7 +36,7 @@ fn dot(node: u64, n: u64) -> Dot {
 }
 
 fn written(body: Body) -> Siblings {
-    Siblings::delta(Context::empty(), dot(1, 1), Version { body, hlc: Hlc(77), op: Some(OP) })
+    Siblings::delta(Context::empty(), dot(1, 1), Version { body, hlc: Hlc(77), op: Some(OP), is_blind: false })
 }
 
 /// A key after commands, each from a node of its own.
@@ -141,10 +141,11 @@ fn the_bytes_of_paged_collections_are_frozen() {
         let words = (0..300).map(|it| Bytes::from(it.to_string())).collect();
         let command = if kind == Kind::List { Command::Push(End::Back, words) } else { Command::put(kind, words) };
         let mut record = KeyRecord { eventual: edited(&[command]), ..KeyRecord::default() };
-        let made = WorkingSet::new(true, Options::default()).run(&|_| None, |pager| {
-            record.eventual.settle(pager);
-            pager.made_under(record.roots().map(|root| root.id))
-        });
+        let made =
+            WorkingSet::new(quorate_protocol::ProtocolVersion::NEWEST, Options::default()).run(&|_| None, |pager| {
+                record.eventual.settle(pager);
+                pager.made_under(record.roots().map(|root| root.id))
+            });
         let smallest = made.into_iter().flatten().min_by_key(|page| (page.bytes().len(), page.id())).expect("paged");
         let bytes = encoding::encode(&record);
         assert_eq!(encoding::decode(&bytes), Ok(record));

@@ -280,6 +280,6 @@ fn write_large(record: &mut KeyRecord, seed: u64, bytes: usize) -> u64 {
     let n = count_up(record);
     let dot = Dot { actor: Actor::Node { node: NodeId(3), epoch: KeyEpoch(1) }, n };
     let body = Body::Value(noise(n ^ seed, bytes).into());
-    record.eventual = Siblings::delta(Context::empty(), dot, Version { body, hlc: Hlc(n), op: None });
+    record.eventual = Siblings::delta(Context::empty(), dot, Version { body, hlc: Hlc(n), op: None, is_blind: false });
     n
 }

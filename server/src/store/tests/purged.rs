@@ -27,7 +27,7 @@ fn key() -> StorageKey {
 fn write(n: u64, body: Body) -> Siblings {
     let dot = |n| Dot { actor: Actor::Node { node: NodeId(9), epoch: KeyEpoch(3) }, n };
     let seen = (1..n).map(dot).fold(Context::empty(), Context::with);
-    Siblings::delta(seen, dot(n), Version { body, hlc: Hlc(n), op: None })
+    Siblings::delta(seen, dot(n), Version { body, hlc: Hlc(n), op: None, is_blind: false })
 }
 
 fn terms() -> Terms {
@@ -93,7 +93,7 @@ fn an_old_value_of_a_purged_key_is_not_taken_after_a_crash_either() {
         write(1, Body::Value("old".into())).merged(&Siblings::delta(
             deleted.context().clone(),
             Dot { actor: Actor::Node { node: NodeId(9), epoch: KeyEpoch(4) }, n: 1 },
-            Version { body: Body::Value("new".into()), hlc: Hlc(3), op: None },
+            Version { body: Body::Value("new".into()), hlc: Hlc(3), op: None, is_blind: false },
         )),
     );
     let values = killed.read(&key()).expect("readable").expect("it was written anew").eventual;

@@ -19,6 +19,7 @@ fn typical(index: u64) -> KeyRecord {
         body: Body::Value(noise(index, 128).into()),
         hlc: Hlc::at_ms(1_780_000_000_000 + index),
         op: Some(op),
+        is_blind: false,
     };
     let seen = Context::empty().with(dot(1, 1)).with(dot(1, 2)).with(dot(2, 1));
     KeyRecord {

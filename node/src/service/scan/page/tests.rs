@@ -42,7 +42,7 @@ fn homes(partition: PartitionId) -> PreferenceList {
 fn written(n: u64, body: Body) -> Siblings {
     let dot = Dot { actor: Actor::Node { node: NodeId(1), epoch: KeyEpoch(1) }, n };
     let seen = (1..n).fold(Context::empty(), |seen, n| seen.with(Dot { n, ..dot }));
-    Siblings::delta(seen, dot, Version { body, hlc: Hlc(n), op: None })
+    Siblings::delta(seen, dot, Version { body, hlc: Hlc(n), op: None, is_blind: false })
 }
 
 /// Keys that all replicas hold, keys of which one replica lacks the last write, and deleted keys.

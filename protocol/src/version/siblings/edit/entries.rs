@@ -149,7 +149,7 @@ impl Editor<'_> {
     pub(super) fn is_too_large(&self, before: &Content, made_bytes: usize) -> bool {
         let Some((before, after)) = before.forest().zip(self.content.forest()) else {
             let size = |content: &Content| content.places.size_shown();
-            let is_limited = !self.pager.may_page() && before.paged.is_none();
+            let is_limited = !self.pager.version().has_pages() && before.paged.is_none();
             return is_limited && size(&self.content) > COLLECTION_BYTES_MAX && size(&self.content) > size(before);
         };
         let new_pages = || Trees::new(&before.0, self.pager).lacked(&after.0, usize::MAX);

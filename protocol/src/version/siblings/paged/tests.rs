@@ -32,7 +32,7 @@ impl Store {
     }
 
     fn try_run<T>(&self, work: impl Fn(&Pager<'_>) -> T) -> Option<T> {
-        let mut set = WorkingSet::new(true, self.options);
+        let mut set = WorkingSet::new(crate::ProtocolVersion::NEWEST, self.options);
         loop {
             match (set.run(&|_| None, &work), set.fault.take()) {
                 (_, Some(Fault::Missing(ids))) => {
@@ -381,7 +381,7 @@ fn writes_during_a_long_join_merge_with_its_result_at_once() {
     let (result, newer) = (store.merged(&view, &other), changed(&store, &view, 1, &removal(200..201)));
     let (mut merged, expected) = (newer.clone().merged(&result), store.merged(&newer, &result));
     assert_eq!(store.settled(&merged), None);
-    let mut set = WorkingSet::new(true, store.options);
+    let mut set = WorkingSet::new(crate::ProtocolVersion::NEWEST, store.options);
     set.merged = Some(Arc::new(Joined { version: result.clone(), view, result }));
     set.run(&|id| store.pages.borrow().get(&id).cloned(), |pager| merged.settle(pager)).expect("few rows differ");
     assert_eq!(merged, expected);

@@ -1,0 +1,41 @@
+//! What version 22 adds: blind versions, offered writes, and the attempts that a replica has stored.
+
+use quorate_protocol::ids::Series;
+use quorate_protocol::membership::layout::LayoutChange;
+use quorate_protocol::quorum::announce::{Announcement, Offer, Recalled, StoredAttempts};
+use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
+use quorate_protocol::version::hlc::Hlc;
+use quorate_protocol::{Actor, Body, Context, Dot, KeyEpoch, ProtocolVersion, Siblings, Version};
+use quorate_ring::{NodeId, RingEpoch};
+
+use super::{compare, key, layout, line, op};
+
+#[test]
+fn the_bytes_of_version_22_are_frozen() {
+    let lines = &mut String::new();
+    let finalized = layout().changed(&LayoutChange::Finalize(ProtocolVersion::V22)).expect("it may be");
+    line(lines, "layout", &finalized);
+    line(lines, "layout for a client of 21", &finalized.for_client_of(ProtocolVersion::V21));
+    let dot = Dot { actor: Actor::Node { node: NodeId(1), epoch: KeyEpoch(7).in_series(Series::WITH_CONTEXT) }, n: 3 };
+    // Records store these bytes too, from format 16 on.
+    let blind = |op| Version { body: Body::Value(key()), hlc: Hlc(77), op, is_blind: true };
+    for (name, version) in [("blind version", blind(Some(op()))), ("blind version without an id", blind(None))] {
+        line(lines, name, &version);
+        let bytes = postcard::to_stdvec(&version).expect("it encodes");
+        assert_eq!(quorate_rpc::codec::decode::<Version>(&bytes).expect("it decodes"), version);
+    }
+    let (context, delta) = (Context::empty(), Siblings::delta(Context::empty(), dot, blind(Some(op()))));
+    let write =
+        Announcement { op: op(), dot, context, begins_within_micros: 300, is_retry: false, needs_values: false };
+    let offer = Box::new(Offer { write, delta, is_blind: true, begin_by: 400 });
+    line(lines, "offer", &ReplicaRequest::Offer { epoch: RingEpoch(1), offer });
+    let recalled = Recalled { attempts: vec![(dot, 300)], forgot_micros_ago: Some(400) };
+    let stored = StoredAttempts { micros: Some(500), has_any: true };
+    let reply = ReplicaReply::State { siblings: Siblings::empty() }.recalling(recalled, stored, ProtocolVersion::V22);
+    line(lines, "recalled all", &reply);
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-22.txt");
+    if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
+        std::fs::write(path, &lines).expect("the golden file can be written");
+    }
+    compare(lines, &std::fs::read_to_string(path).expect("the golden file is there"));
+}
