@@ -123,8 +123,9 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
 pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnce(Result<CommitReply, Failure>)) {
     let (level, begun) = (Level::Linearizable.into(), checked.begun);
     let (transaction, reads) = (&checked.commit.transaction, &checked.reads);
-    // A bulk transaction works on few keys at a time, and would fill the window for minutes. One with reads is short.
-    let entry = if transaction.is_bulk() && reads.is_empty() {
+    // A bulk transaction works on few keys at a time, and would fill the window for minutes. One with reads is short,
+    // and so is a separable one.
+    let entry = if checked.bulk.as_ref().is_some_and(|(_, bulk)| reads.is_empty() && !bulk.is_separable) {
         Ok(None)
     } else {
         large_requests::of_transaction(node, checked.work_bytes, transaction, checked.deadline).await
@@ -162,7 +163,7 @@ pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnc
             reads_hold(node, transaction, reads, admitted).await && listings_hold(node, bulk, transaction).await
         })
     };
-    let bulk = checked.bulk.as_ref().map(|(staging, bulk)| (staging, holds(bulk)));
+    let bulk = checked.bulk.as_ref().map(|(staging, bulk)| (&**bulk, staging, holds(bulk)));
     coordinator::commit(node, &checked.commit, bulk, checked.deadline, checked.until_written, reply).await;
 }
 

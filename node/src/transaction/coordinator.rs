@@ -24,6 +24,7 @@ use quorate_protocol::paxos::{Accepted, Change};
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
+use quorate_protocol::transaction::bulk::Bulk;
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
 use quorate_protocol::{Attempt, Level, OpId, Options, Tick};
 use quorate_ring::{NodeId, PreferenceList};
@@ -53,6 +54,9 @@ const RETRY_AFTER_MAX: u64 = 320_000;
 
 /// How long a key counts as busy after another node has changed it, in milliseconds.
 const BUSY_MS: u64 = 1_000;
+
+/// How long a key of a separable transaction may take to vote, in microseconds in a near network.
+const SEPARABLE_VOTE_WITHIN: u64 = 1_000_000;
 
 /// The most bytes of a key that counts as small.
 const SMALL_BYTES_MAX: usize = 16 << 10;
@@ -86,7 +90,7 @@ pub(crate) fn check_bulk(node: &Node<impl Env>, id: OpId, keys: &[KeyName], part
 pub(crate) async fn commit(
     node: &Node<impl Env>,
     commit: &Commit,
-    bulk: Option<(&Staging, impl Future<Output = bool>)>,
+    bulk: Option<(&Bulk, &Staging, impl Future<Output = bool>)>,
     deadline: Tick,
     until_written: bool,
     answer: impl FnOnce(Result<Resolution, Failure>),
@@ -97,8 +101,14 @@ pub(crate) async fn commit(
     }
     let _running =
         is_tracked(&commit.transaction, node.options()).then(|| node.transactions.running.enter(commit.transaction.id));
-    let cluster = Cluster::own(node);
-    let (resolution, rest) = if let Some((staging, holds)) = bulk {
+    let is_separable = bulk.as_ref().is_some_and(|(bulk, ..)| bulk.is_separable);
+    let cluster = Cluster { is_separable, ..Cluster::own(node) };
+    if is_separable && let Err(failure) = Box::pin(ask_primary(&cluster, commit)).await {
+        answer(Err(without_retry(failure)));
+        Box::pin(commit::settle(&cluster, &commit.transaction)).await;
+        return;
+    }
+    let (resolution, rest) = if let Some((_, staging, holds)) = bulk {
         let prepare = Box::pin(async {
             staging.run(node, &commit.transaction).await?;
             if holds.await { Ok(()) } else { Err(bulk::Objection::No(Aborted::Conflict(0))) }
@@ -107,9 +117,9 @@ pub(crate) async fn commit(
         if let Ok(Resolution::Committed(answers)) = &mut resolution {
             staging.indexes().for_each(|index| answers[index] = None);
         }
-        (resolution, Either::Left(rest))
+        (if is_separable { resolution.map_err(without_retry) } else { resolution }, Either::Left(rest))
     } else {
-        let (resolution, rest) = commit::commit(&Cluster { node, deadline: Some(deadline) }, commit).await;
+        let (resolution, rest) = commit::commit(&Cluster::until(node, deadline), commit).await;
         (resolution, Either::Right(rest.finish(&cluster)))
     };
     let mut rest = pin!(maybe_done(rest));
@@ -122,6 +132,23 @@ pub(crate) async fn commit(
     rest.await;
 }
 
+/// Has the primary key of a bulk transaction vote before any other key is held. Only the primary key can release the
+/// others, so it must have a majority. It repeats its vote when all keys are asked.
+async fn ask_primary(cluster: &Cluster<'_, impl Env>, commit: &Commit) -> Result<(), Failure> {
+    let Commit { transaction, parts, attempt } = commit;
+    let primary = transaction.keys.primary().ok_or(Reason::OtherKeys)?;
+    let vote = Change::Vote(Arc::clone(transaction), parts[0].clone());
+    // No vote commits a bulk transaction, so this attempt has applied nothing.
+    let unapplied = |failure| Failure { outcome: Outcome::NotApplied, ..failure }.of(*attempt);
+    cluster.change(&primary, Some(transaction.id), vote).await.map(drop).map_err(unapplied)
+}
+
+/// Keeps the client from retrying a separable transaction that was not applied. Each retry would hold the keys again.
+fn without_retry(failure: Failure) -> Failure {
+    let would_retry = failure.outcome == Outcome::NotApplied && failure.reason.is_retryable();
+    if would_retry { Failure::refused(Reason::Settled) } else { failure }
+}
+
 /// Returns the outcome of a transaction, and resolves the transaction if it is undecided. See [`commit::outcome`].
 ///
 /// # Errors
@@ -132,7 +159,7 @@ pub async fn outcome(
     deadline: Tick,
 ) -> Result<quorate_protocol::api::outcome::OutcomeReply, Failure> {
     check(node, id, keys, &vec![Part::default(); keys.len()])?;
-    commit::outcome(&Cluster { node, deadline: Some(deadline) }, id, keys).await
+    commit::outcome(&Cluster::until(node, deadline), id, keys).await
 }
 
 fn replicas(node: &Node<impl Env>, key: &KeyName) -> Option<PreferenceList> {
@@ -210,11 +237,24 @@ pub(crate) struct Cluster<'a, E: Env> {
     node: &'a Node<E>,
     /// The client's deadline. Without one, each step gets a time-out of its own.
     deadline: Option<Tick>,
+    /// See [`Bulk::is_separable`].
+    is_separable: bool,
 }
 
 impl<'a, E: Env> Cluster<'a, E> {
     pub(crate) fn own(node: &'a Node<E>) -> Self {
-        Self { node, deadline: None }
+        Self { node, deadline: None, is_separable: false }
+    }
+
+    fn until(node: &'a Node<E>, deadline: Tick) -> Self {
+        Self { deadline: Some(deadline), ..Self::own(node) }
+    }
+
+    fn deadline_of(&self, change: &Change) -> Tick {
+        let node = self.node;
+        let is_hurried = self.is_separable && matches!(change, Change::Vote(..));
+        let within = || if is_hurried { node.stretched(SEPARABLE_VOTE_WITHIN) } else { node.agree_within() };
+        self.deadline.unwrap_or_else(|| node.now().after(within()))
     }
 
     /// Forwards a step to a replica. The replica gets half of the time, so that this node can try the step afterwards.
@@ -248,8 +288,7 @@ impl<E: Env> Registers for Cluster<'_, E> {
     }
 
     async fn change(&self, key: &KeyName, id: Option<OpId>, change: Change) -> Result<KeyResponse, Failure> {
-        let node = self.node;
-        let deadline = self.deadline.unwrap_or_else(|| node.now().after(node.agree_within()));
+        let (node, deadline) = (self.node, self.deadline_of(&change));
         let is_alone =
             matches!(&change, Change::Vote(transaction, _) if transaction.keys.count() == 1 && !transaction.is_bulk());
         let stored = &node.locate(key.bucket, &key.key);

@@ -29,6 +29,10 @@ pub struct Bulk {
     pub reads: Vec<(KeyName, Token)>,
     /// Keys, as the client names them, that become a copy of their source before their commands are applied.
     pub copies: Vec<(KeyName, Source)>,
+    /// Whether the transaction only joins commands that can also run one by one. The primary key then votes before the
+    /// others, and a late vote ends the transaction as [settled](crate::api::failure::Reason::Settled). So a key
+    /// without a majority does not keep the other keys held.
+    pub is_separable: bool,
 }
 
 /// A collection to copy. The transaction must check the token of this version: its vote then keeps the pages.

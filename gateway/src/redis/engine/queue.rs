@@ -12,6 +12,8 @@
 //! - *Upon a conflict*: nothing was applied. Take an [advisory lock](super::locks) on the group's keys, and run again.
 //! - *Upon a refusal*: halve the group. So only a transaction that is refused by itself gets the error.
 //! - *Upon a key that a long transaction holds*: nothing was applied. Run again.
+//! - *Upon an unavailable key* in a [separable](is_separable) group: nothing was applied. Run the first transaction
+//!   alone, so that only the transactions of that key fail.
 //! - *Upon any other failure*: the whole group fails. It is not run again, because the outcome may be unknown.
 //! - *After a commit*: wait briefly for its clients. Otherwise they fall into two groups, which take turns.
 //! - A transaction whose caller has left before the commit is not applied.
@@ -31,6 +33,7 @@ use super::caller::{Caller, audited};
 use super::locks::Lock;
 use super::workspace::{KEYS_MAX, Name, Workspace};
 use crate::Bug;
+use crate::failure::Kind::Unavailable;
 use crate::redis::resp::{Answer, Error, Reply, SHUTTING_DOWN};
 
 /// A group takes no further transaction once it reaches one of these limits: of transactions, keys, bytes or running
@@ -222,6 +225,10 @@ async fn work(caller: Arc<Caller>, id: u64, mut new: UnboundedReceiver<Queued>, 
                 continue;
             }
             Err(error) if caller.gateway.waits_for_holder(&error, &mut attempts.held_since) => continue,
+            Err(error) if error.kind() == Unavailable && count > 1 && is_separable(&waiting[..count]) => {
+                (attempts, size) = (Attempts::default(), 1);
+                continue;
+            }
             Err(error) if error.is_unknown() && caller.gateway.has(Bug::UnknownRunsAgain) => continue,
             Err(error) => vec![Err(error); count],
         };
@@ -254,6 +261,14 @@ fn group(waiting: &[Queued], size: usize) -> &[Queued] {
     &waiting[..fitting.count().max(1)]
 }
 
+/// Whether a group joins commands that need not fail together: those of a pipeline, or transactions without a common
+/// key.
+fn is_separable(group: &[Queued]) -> bool {
+    let is_common = |(name, _): &(Name, bool)| group.iter().all(|it| it.job.names.iter().any(|(its, _)| its == name));
+    group.iter().any(|it| it.job.kind == JobKind::Pipeline)
+        || (group.len() > 1 && !group[0].job.names.iter().any(is_common))
+}
+
 impl Attempts {
     fn may_retry(&mut self, timeout: Duration) -> bool {
         self.conflicts += 1;
@@ -284,6 +299,7 @@ impl Attempts {
             Err(error) => return (group.len(), Err(error)),
         };
         (self.used, self.has_written) = (space.names().cloned().collect(), space.has_written());
+        space.is_separable = is_separable(&group[..answers.len()]);
         // An endless script must not hold up a whole bucket.
         if !matches!(space.check().err(), Some(Error::Stopped(_))) {
             self.listed.extend(space.listed());

@@ -83,6 +83,8 @@ pub(crate) struct Workspace {
     has_phantom: bool,
     /// Whether the workspace reads from the local replica, so that its reads may be stale.
     pub(crate) reads_locally: bool,
+    /// Whether the workspace only joins commands that can also run one by one.
+    pub(crate) is_separable: bool,
     /// Whether all keys were read at one moment.
     is_snapshot: bool,
     /// The keys of the running command.

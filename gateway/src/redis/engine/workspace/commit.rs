@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::stream::iter;
 use futures::{StreamExt, TryStreamExt};
-use quorate_client::{Bucket, Commit, Level, Token, TransactionError};
+use quorate_client::{Bucket, Commit, Level, Reason, Token, TransactionError};
 use quorate_protocol::limits::{TRANSACTION_VALUES_BYTES_MAX, V18_TRANSACTION_KEYS_MAX};
 use quorate_protocol::paxos;
 use quorate_protocol::transaction::bulk::{Bulk, PIECE_ENTRIES_MAX};
@@ -15,6 +15,7 @@ use quorate_protocol::transaction::votes::KeyName;
 use super::{Copy, Name, Workspace, read};
 use crate::Bug;
 use crate::direct::DirectRead;
+use crate::failure::Kind::Unavailable;
 use crate::redis::engine::AT_ONCE_MAX;
 use crate::redis::engine::caller::Caller;
 use crate::redis::engine::cell::Cell;
@@ -30,6 +31,8 @@ const PLAIN_KEYS_MAX: usize = V18_TRANSACTION_KEYS_MAX;
 /// The time that the deadline of a bulk transaction allows for each key and for each entry.
 const KEY_MS: u64 = 10;
 const ENTRY_MS: u64 = 1;
+
+const LATE_VOTE: Error = Error::new(Unavailable, "a key of a shared commit has not voted in time; not applied");
 
 /// Makes a commit a bulk transaction, with a deadline that grows with its numbers of keys and entries.
 pub(crate) fn in_bulk(commit: Commit, bulk: Bulk, keys: usize, entries: u64) -> Commit {
@@ -114,12 +117,28 @@ impl Workspace {
         taken
     }
 
+    /// Whether some keys can lose their majority while others keep theirs, and a bulk transaction can spare those.
+    fn spans_replicas(&self, Caller { gateway, .. }: &Caller) -> bool {
+        let layout = gateway.node.layout();
+        let replicas = |(db, key): &Name| {
+            let bucket = layout.buckets().get(&gateway.bucket_ids[*db])?;
+            Some(&layout.get(layout.group(bucket, gateway.partitions.of_key(key)))?.homes)
+        };
+        let mut all = self.names().filter_map(replicas);
+        let Some(first) = all.next().filter(|_| layout.version().has_large_transactions()) else { return false };
+        all.any(|other| other.len() != first.len() || other.iter().any(|node| !first.contains(node)))
+    }
+
     async fn write(&mut self, caller: &Caller) -> Result<(), Error> {
         let (mut commit, count) = (caller.bucket.commit().until_written(), self.copies.len());
         let (mut bulk, mut entries) = (self.bulk(caller), 0);
         let reads = if bulk.is_none() { self.take_reads(caller) } else { Vec::new() };
         if !reads.is_empty() {
             bulk = Some(Bulk { reads, ..Bulk::default() });
+        }
+        let is_separable = self.is_separable && self.spans_replicas(caller);
+        if is_separable {
+            bulk.get_or_insert_default().is_separable = true;
         }
         for ((db, key), Copy { cell, token, .. }) in std::mem::take(&mut self.copies) {
             entries += cell.staged_entries;
@@ -143,7 +162,15 @@ impl Workspace {
             None if count > AT_ONCE_MAX => commit.deadline(LARGE_DEADLINE),
             None => commit,
         };
-        commit.await.map(drop).map_err(if is_alone { of_one_key } else { Error::from })
+        commit.await.map(drop).map_err(|failure| match &failure {
+            TransactionError::Failed { error, id: None }
+                if is_separable && error.reason() == Some(&Reason::Settled) =>
+            {
+                LATE_VOTE
+            }
+            _ if is_alone => of_one_key(failure),
+            _ => failure.into(),
+        })
     }
 }
 
