@@ -40,8 +40,8 @@ class Cluster:
     def url(self, node=1):
         return f"http://127.0.0.1:{self.port('http', node)}"
 
-    def connect(self, door="redis", node=1):
-        return Connection(self.port(door, node))
+    def connect(self, door="redis", node=1, level=None):
+        return Connection(self.port(door, node)).at(level)
 
     def metric(self, name, node=1):
         lines = requests.get(f"{self.url(node)}/metrics").text.splitlines()

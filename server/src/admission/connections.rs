@@ -224,6 +224,11 @@ impl ConnectionSlot {
         self.caller
     }
 
+    /// Returns the bytes of memory that all connections of the node may hold together.
+    pub fn shared_bytes_max(&self) -> usize {
+        self.connections.bytes_max
+    }
+
     /// Returns the network address under which the connection is counted.
     pub(crate) fn network(&self) -> Network {
         Network::of(match self.caller {

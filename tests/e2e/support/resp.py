@@ -44,6 +44,11 @@ class Connection:
             return raw, dict(zip(values[::2], values[1::2])) if mark == "%" else values
         return line, int(text) if mark == ":" else {"+": "", ",": "", "(": "", "#": "", "-": "-"}[mark] + text
 
+    def at(self, level):
+        """Names the level of the connection, unless that is None."""
+        assert level is None or self("QUORATE", "LEVEL", level) == "OK"
+        return self
+
     def resp3(self):
         assert self("HELLO", 3)["proto"] == 3
         return self

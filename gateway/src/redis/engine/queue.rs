@@ -33,7 +33,7 @@ use super::caller::{Caller, audited};
 use super::locks::Lock;
 use super::workspace::{KEYS_MAX, Name, Workspace};
 use crate::Bug;
-use crate::failure::Kind::Unavailable;
+use crate::failure::Kind::{Overloaded, Unavailable};
 use crate::redis::resp::{Answer, Error, Reply, SHUTTING_DOWN};
 
 /// A group takes no further transaction once it reaches one of these limits: of transactions, keys, bytes or running
@@ -309,6 +309,8 @@ impl Attempts {
             Some(Error::Stopped(why)) if self.runs == 1 && *why != Error::Killed => {
                 space.validate().await.and(Err(Error::Stopped(why)))
             }
+            // The keys that were read ahead for the whole group may have taken the memory.
+            Some(error @ Error::Gateway(Overloaded, _)) => return (group.len(), Err(error)),
             Some(error) => Err(error),
             None if group[..answers.len()].iter().any(|it| it.answer.is_closed()) => Err(Error::Contended),
             None if space.acts.is_empty() => space.commit().await,

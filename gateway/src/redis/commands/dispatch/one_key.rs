@@ -115,6 +115,8 @@ impl OnKeys {
 pub(crate) struct Done {
     pub(crate) answer: Answer,
     pub(crate) rest: Option<Rest>,
+    /// The size of the answer in memory.
+    pub(crate) bytes: usize,
     _held: Unread,
 }
 
@@ -134,8 +136,8 @@ impl Caller {
 
     /// Wraps an answer, which counts as the connection's memory while it waits for earlier ones.
     pub(super) fn done(&self, answer: Answer, rest: Option<Rest>) -> Done {
-        let held = self.slot.hold(answer.as_ref().map_or(0, Reply::bytes));
-        Done { answer, rest, _held: held }
+        let bytes = answer.as_ref().map_or(0, Reply::bytes);
+        Done { answer, rest, bytes, _held: self.slot.hold(bytes) }
     }
 
     async fn run(

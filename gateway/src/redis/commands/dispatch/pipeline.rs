@@ -1,7 +1,7 @@
 //! Pipelines: commands that would wait for each other share a request.
 //!
 //! **Promise.** The commands of one key run in their order, and at `linearizable` all commands do. Each command gets
-//! the answer that it would get alone. A command that is refused spares the others.
+//! the answer that it would get alone. A command that is refused, or whose key has no majority, spares the others.
 //!
 //! **Rules.**
 //! - *Upon consecutive `SET`s, `INCR`s or pushes of one key*: *fold* them into one command, at any level.
@@ -9,11 +9,14 @@
 //! - *Upon a fold that is refused, or a transaction that is not applied*: run those commands one by one.
 //! - *Upon an unknown outcome*: each command that would change its key reports the operation id of the shared request.
 //!   The other commands report that they have changed nothing.
+//! - *Upon an answer that is too large for the [`Window`]*: begin no further command, until the connection has chosen a
+//!   narrower window. A read that is not next in line drops that answer, and runs again later.
+//! - *Upon an overloaded node*: the commands beside it may be the cause. The command runs once more, alone.
 //! - Nothing is shared under a quota, which counts requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -25,19 +28,19 @@ use quorate_server::Unread;
 use tokio::time::Instant;
 
 use super::one_key::{Done, Method, OnKeys};
-use crate::failure::Kind::Unavailable;
+use crate::failure::Kind::{Overloaded, Unavailable};
 use crate::redis::commands::data::strings::{add, amount};
 use crate::redis::commands::table::Command;
 use crate::redis::engine::{AT_ONCE_MAX, Caller, JobKind, Workspace};
 use crate::redis::resp::{Answer, Error, Reply, TOO_LONG};
 
 /// The most commands of a batch. The keys of a batch fit into a plain transaction.
-pub(crate) const BATCH_MAX: usize = V18_TRANSACTION_KEYS_MAX;
+const BATCH_MAX: usize = V18_TRANSACTION_KEYS_MAX;
 
 /// The fewest commands for which a transaction is faster than one command after the other.
 const SHARED_MIN: usize = 4;
 
-/// The bytes of answers after which a batch pauses, so that the connection can send them.
+/// The memory for the answers of the commands that run together.
 const ANSWERS_BYTES_MAX: usize = 8 << 20;
 
 const UNCHANGED: Error = Error::new(
@@ -45,7 +48,29 @@ const UNCHANGED: Error = Error::new(
     "the command shared a commit whose outcome is unknown, but would have changed nothing; not applied",
 );
 
-/// A command on one key that waits in a batch.
+/// Flow control for answers: how many commands of a pipeline run together. Nobody knows the size of an answer before
+/// its command has run, so the window follows the last answers.
+#[derive(Clone, Copy)]
+pub(crate) struct Window {
+    /// The part of [`ANSWERS_BYTES_MAX`] that each command has for its answer.
+    answer_bytes: usize,
+}
+
+impl Window {
+    /// Returns the widest window for answers of these sizes.
+    pub(crate) fn fitting(answer_bytes: impl IntoIterator<Item = usize>) -> Self {
+        Self {
+            answer_bytes: answer_bytes.into_iter().fold(ANSWERS_BYTES_MAX / BATCH_MAX, usize::max).next_power_of_two(),
+        }
+    }
+
+    /// The number of commands: at least one, and at most [`BATCH_MAX`].
+    pub(crate) fn commands(self) -> usize {
+        (ANSWERS_BYTES_MAX / self.answer_bytes).max(1)
+    }
+}
+
+/// A command on one key that runs beside others, or waits in a batch.
 pub(crate) struct Piped {
     command: &'static Command,
     on_keys: OnKeys,
@@ -54,8 +79,12 @@ pub(crate) struct Piped {
     begun: Instant,
     may_fold: bool,
     may_share: bool,
+    /// Whether all earlier commands have their answers.
+    pub(crate) is_next: bool,
     /// The answer, once the command has run.
     pub(crate) done: Option<Done>,
+    /// The size of the command's answer, or the part of a window that the command needs for its next run.
+    pub(crate) answer_bytes: usize,
     _held: Unread,
 }
 
@@ -69,7 +98,18 @@ impl Piped {
     ) -> Self {
         // A cursor and a command with a second form mean something else within a transaction.
         let may_share = command.within.is_none() && !matches!(on_keys.method, Method::Scan(_));
-        Self { command, on_keys, args, begun, may_fold: true, may_share, done: None, _held: held }
+        Self {
+            command,
+            on_keys,
+            args,
+            begun,
+            may_fold: true,
+            may_share,
+            is_next: false,
+            done: None,
+            answer_bytes: 0,
+            _held: held,
+        }
     }
 
     /// Says how the command can be folded with its neighbours.
@@ -130,6 +170,7 @@ struct Sharing {
     transactions: bool,
     is_linearizable: bool,
     now_ms: u64,
+    window: Window,
 }
 
 impl Sharing {
@@ -159,46 +200,59 @@ impl Sharing {
 }
 
 impl Caller {
-    /// Runs the commands of a batch that have no answer yet. Large answers end the run early, but the first command
-    /// always gets its answer.
-    pub(crate) async fn run_batch(self: &Arc<Self>, batch: &mut [Piped]) {
+    /// Runs the commands of a batch that lie in the window and have no answer yet. Large answers end the run early. In a
+    /// window of one command, that command always gets its answer.
+    pub(crate) async fn run_batch(self: &Arc<Self>, batch: &mut [Piped], window: Window) {
+        batch[0].is_next = true;
         let (is_linearizable, folds) = (self.is_linearizable(), !self.has_quota());
         let transactions = folds
             && (is_linearizable || self.scoped_level() == Some(Level::Quorum.into()))
             && self.takes_blind_writes()
             && self.gateway.version().has_large_transactions();
-        let sharing = Sharing { folds, transactions, is_linearizable, now_ms: self.gateway.node.now_ms() };
+        let sharing = Sharing { folds, transactions, is_linearizable, now_ms: self.gateway.node.now_ms(), window };
         let mut sequences = BTreeMap::<_, Vec<_>>::new();
-        for piped in batch.iter_mut().filter(|piped| piped.done.is_none()) {
+        for piped in batch.iter_mut().take(window.commands()).filter(|piped| piped.done.is_none()) {
             sequences.entry((!is_linearizable).then(|| piped.args[0].clone())).or_default().push(piped);
         }
-        let (answered_bytes, mut runs) = (AtomicUsize::new(0), Vec::new());
+        let (is_paused, mut runs) = (AtomicBool::new(false), Vec::new());
         for sequence in sequences.into_values() {
-            runs.push(self.run_in_order(sequence, sharing, &answered_bytes));
+            runs.push(self.run_in_order(sequence, sharing, &is_paused));
         }
         iter(runs).buffer_unordered(2 * AT_ONCE_MAX).collect().await
     }
 
-    async fn run_in_order(
-        self: &Arc<Self>,
-        mut commands: Vec<&mut Piped>,
-        sharing: Sharing,
-        answered_bytes: &AtomicUsize,
-    ) {
-        while !commands.is_empty() {
-            let answers = match Box::pin(self.run_together(&mut commands, sharing)).await {
-                Some(answers) => answers.into_iter().map(|answer| self.done(answer, None)).collect(),
-                None => vec![self.run_one(commands[0].on_keys, &commands[0].args).await],
+    async fn run_in_order(self: &Arc<Self>, mut commands: Vec<&mut Piped>, sharing: Sharing, is_paused: &AtomicBool) {
+        while commands.first().is_some_and(|first| first.is_next || !is_paused.load(Ordering::Relaxed)) {
+            let count = if let Some(answers) = Box::pin(self.run_together(&mut commands, sharing)).await {
+                let count = answers.len();
+                commands.iter_mut().zip(answers).for_each(|(piped, it)| self.keep(piped, self.done(it, None)));
+                count
+            } else {
+                self.run_piped(commands[0], sharing.window).await;
+                1
             };
-            for (piped, done) in commands.drain(..answers.len()).zip(answers) {
-                self.ended((piped.command, piped.begun), &piped.args, &done.answer, None);
-                answered_bytes.fetch_add(done.answer.as_ref().map_or(0, Reply::bytes), Ordering::Relaxed);
-                piped.done = Some(done);
-            }
-            if answered_bytes.load(Ordering::Relaxed) > ANSWERS_BYTES_MAX {
-                return;
-            }
+            let largest = commands.drain(..count).map(|piped| piped.answer_bytes).max();
+            is_paused.fetch_or(largest > Some(sharing.window.answer_bytes), Ordering::Relaxed);
         }
+    }
+
+    /// Runs a command in a request of its own. The command stays without an answer if it must run again in a narrower
+    /// window.
+    pub(crate) async fn run_piped(self: &Arc<Self>, piped: &mut Piped, window: Window) {
+        let done = self.run_one(piped.on_keys, &piped.args).await;
+        let is_overloaded = done.answer.as_ref().is_err_and(|error| error.kind() == Overloaded);
+        if is_overloaded && window.commands() > 1 && !self.has_quota() {
+            piped.answer_bytes = ANSWERS_BYTES_MAX;
+        } else if done.bytes > window.answer_bytes && !piped.is_next && !piped.on_keys.method.writes() {
+            piped.answer_bytes = done.bytes;
+        } else {
+            self.keep(piped, done);
+        }
+    }
+
+    fn keep(&self, piped: &mut Piped, done: Done) {
+        self.ended((piped.command, piped.begun), &piped.args, &done.answer, None);
+        (piped.answer_bytes, piped.done) = (done.bytes, Some(done));
     }
 
     /// Runs the first commands in one request. Returns `None`, with nothing applied, if the first one must run alone.
