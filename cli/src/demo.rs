@@ -266,10 +266,9 @@ fn block(cluster: &Cluster, binary: &Path) -> String {
     let console = doors.map_or_else(String::new, |doors| format!("# Console: http://127.0.0.1:{}/\n", doors.http));
     let urls = cluster.nodes().filter_map(Node::doors).map(|doors| format!("http://127.0.0.1:{}", doors.http));
     let urls = urls.collect::<Vec<_>>().join(",");
-    let others = doors.map_or_else(String::new, |Doors { redis, redis_one, redis_linearizable, http }| {
+    let others = doors.map_or_else(String::new, |Doors { redis, redis_one, http, .. }| {
         format!(
-            "# Or with any Redis client (port {redis_one} is at one, {redis_linearizable} at linearizable), or over \
-             HTTP:\n\
+            "# Or with any Redis client (port {redis} is linearizable, {redis_one} is at one), or over HTTP:\n\
              #   redis-cli -p {redis} get cart:7\n\
              #   curl -i http://127.0.0.1:{http}/v1/kv/default/cart:7\n\
              # All nodes, for TypeScript: {urls}\n"

@@ -42,14 +42,15 @@ pub struct Http {
 pub struct Listener {
     /// Host and port. Port 0 lets the system choose.
     pub address: Address,
-    /// The level of requests that name no level. If absent, the level of the request's bucket applies.
+    /// The level of requests that name no level. If absent, the level of the request's bucket applies, but Redis
+    /// commands are linearizable unless that level is weak or local.
     pub level: Option<ScopedLevel>,
 }
 
 impl Redis {
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
         let mut table = decoder.table("redis", "[redis]", subtable);
-        let listeners = listeners(&mut table);
+        let listeners = listeners(&mut table, "linearizable, or that of a weak or local bucket");
         let further = (1..DATABASES).map(|db| format!("redis-{db}").parse().expect("it is a name"));
         let buckets =
             table.key("buckets").or(Vec::from_iter([BucketName::default_bucket()].into_iter().chain(further)));
@@ -68,16 +69,16 @@ impl Redis {
 impl Http {
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
         let mut table = decoder.table("http", "[http]", subtable);
-        let listeners = listeners(&mut table);
+        let listeners = listeners(&mut table, "that of each bucket");
         let hosts = table.key("hosts").or_unset("no further names").unwrap_or_default();
         table.finish();
         Self { listeners, hosts }
     }
 }
 
-fn listeners(table: &mut TableReader<'_>) -> Vec<Listener> {
+fn listeners(table: &mut TableReader<'_>, default_level: &'static str) -> Vec<Listener> {
     let address = table.key("address").or_unset("not served");
-    let level = table.key("level").check(|level| can_read(Some(*level))).or_unset("that of each bucket");
+    let level = table.key("level").check(|level| can_read(Some(*level))).or_unset(default_level);
     let all_can_read = |all: &Vec<Listener>| all.iter().try_for_each(|listener| can_read(listener.level));
     let further = table.key("listeners").check(all_can_read).or_unset("no further ones").unwrap_or_default();
     address.map(|address| Listener { address, level }).into_iter().chain(further).collect()

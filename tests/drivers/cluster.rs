@@ -40,7 +40,6 @@ const GATEWAY_CONFIG: &str = r#"
 name = "redis-1"
 [redis]
 address = "0.0.0.0:6379"
-level = "linearizable"
 redeliver = ["jobs"]
 "#;
 
@@ -58,6 +57,8 @@ pub(crate) struct Shape {
 
 impl Shape {
     const THREE: Self = Self { nodes: 3, partitions: 256, zones: 0, settings: "", step: Duration::from_millis(1) };
+    pub(crate) const WITH_GATEWAYS: Self =
+        Self { partitions: 16, settings: GATEWAY_CONFIG, step: GATEWAY_STEP, ..Self::THREE };
 }
 
 /// What the network does of itself.
@@ -141,8 +142,7 @@ pub(crate) fn simulate_with_gateways(
     harness: Rc<dyn Fn() -> Harness>,
     test: impl AsyncFnOnce(Cluster) + 'static,
 ) {
-    let shape = Shape { partitions: 16, settings: GATEWAY_CONFIG, step: GATEWAY_STEP, ..Shape::THREE };
-    run(weather, shape, Some(harness), test);
+    run(weather, Shape::WITH_GATEWAYS, Some(harness), test);
 }
 
 /// Like `simulate`, for any cluster. With a harness it is like `simulate_with_gateways`.

@@ -34,6 +34,7 @@ hedge_after = "500ms"
 background_repair_chance = 0.0
 [redis]
 address = "0.0.0.0:6379"
+level = "quorum"
 [peer]
 compare_every = "1h"
 heartbeat_timeout = "10m"

@@ -3,6 +3,7 @@
 //! | workload | what must hold |
 //! |---|---|
 //! | [`commands`] | one Redis server could have given all answers, and no client waits beside its entry |
+//! | [`pipelines`] | the same, with the commands of each pipeline in their order |
 //! | [`redelivery`] | every job that was pushed is done, and none comes again early |
 //!
 //! `REDIS_SEEDS=1000..3000` runs other seeds.
@@ -12,6 +13,7 @@ pub(crate) mod connection;
 mod faults;
 mod full_disks;
 mod model;
+mod pipelines;
 mod redelivery;
 mod threads;
 

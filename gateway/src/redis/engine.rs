@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_client::{BucketProperties, Client, NodeId, Reason, Sibling};
+use quorate_client::{BucketProperties, Client, Level, NodeId, Reason, ScopedLevel, Sibling};
 use quorate_protocol::admission::users::{Principal, Right};
 use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_protocol::{BucketId, BucketName, ProtocolVersion};
@@ -145,6 +145,15 @@ impl Gateway {
     /// A property of a bucket. None if there is no such bucket.
     pub(crate) fn property<T>(&self, bucket: &str, read: impl FnOnce(&BucketProperties) -> T) -> Option<T> {
         self.node.layout().buckets().values().find(|rules| rules.name.as_str() == bucket).map(read)
+    }
+
+    /// The level of commands in database `db` if neither connection nor listener names one: `linearizable`. `None`
+    /// leaves the level to a bucket that is weak or local, and to any bucket until the upgrade is finalised.
+    pub(crate) fn default_level(&self, db: usize) -> Option<ScopedLevel> {
+        let layout = self.node.layout();
+        let of_bucket = layout.regions().level(layout.buckets().get(&self.bucket_ids[db])?);
+        let is_linearizable = layout.version().has_linearizable_defaults() && !of_bucket.is_weak_or_local();
+        is_linearizable.then_some(Level::Linearizable.into())
     }
 
     /// Reserves memory for cells and replies during their write. A command of a few bytes can make a large value.

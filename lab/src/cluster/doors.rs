@@ -12,11 +12,11 @@ const HEADING: &str = "\n[redis]\n";
 /// The ports of one node's doors, on loopback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Doors {
-    /// The port for Redis clients, at the level of each bucket.
+    /// The port for Redis clients that names no level: `linearizable`, unless the bucket's level is weak or local.
     pub redis: u16,
     /// The port for Redis clients, at `one`.
     pub redis_one: u16,
-    /// The port for Redis clients, at `linearizable`.
+    /// The port for Redis clients, at `linearizable` in every bucket.
     pub redis_linearizable: u16,
     /// The port for HTTP and the console.
     pub http: u16,

@@ -38,13 +38,24 @@ impl Connection {
 
     /// Sends commands with semicolons between them, and returns the outcome of the last.
     pub(crate) async fn ask(&mut self, commands: &str) -> Outcome {
-        let name = commands.rsplit(';').next().and_then(|last| last.split(' ').next()).unwrap_or_default();
-        let (kind, outcome) = match self.exchange(commands).await {
+        let reply = self.exchange(commands).await.and_then(|mut replies| replies.pop());
+        self.outcome(commands.rsplit(';').next().unwrap_or_default(), reply)
+    }
+
+    /// Like `ask`, but returns the outcome of each command.
+    pub(crate) async fn pipeline(&mut self, commands: &str) -> Vec<Outcome> {
+        let mut replies = self.exchange(commands).await.into_iter().flatten();
+        commands.split(';').map(|command| self.outcome(command, replies.next())).collect()
+    }
+
+    fn outcome(&self, command: &str, reply: Option<Value>) -> Outcome {
+        let name = command.split(' ').next().unwrap_or_default();
+        let (kind, outcome) = match reply {
             None => ("broken connection".to_owned(), Outcome::Unknown),
             Some(Value::Error(text)) => {
                 println!("{} ms: {name}: {text}", now_ms());
                 let word = text.split(' ').next().unwrap_or_default();
-                assert!(["UNKNOWN", "UNAVAILABLE", "OVERLOADED", "CONFLICT"].contains(&word), "{commands}: {text}");
+                assert!(["UNKNOWN", "UNAVAILABLE", "OVERLOADED", "CONFLICT"].contains(&word), "{command}: {text}");
                 (format!("error {word}"), if word == "UNKNOWN" { Outcome::Unknown } else { Outcome::NotApplied })
             }
             Some(reply) => (name.to_owned(), Outcome::Answered(reply)),
@@ -53,7 +64,7 @@ impl Connection {
         outcome
     }
 
-    async fn exchange(&mut self, commands: &str) -> Option<Value> {
+    async fn exchange(&mut self, commands: &str) -> Option<Vec<Value>> {
         let (mut output, mut replies) = (Default::default(), Vec::new());
         for command in commands.split(';') {
             encode_command(&Vec::from_iter(command.split(' ').map(str::as_bytes)), &mut output);
@@ -68,7 +79,7 @@ impl Connection {
                 self.stream.read_buf(&mut self.input).await.ok().filter(|bytes| *bytes > 0)?;
             }
         }
-        replies.pop()
+        Some(replies)
     }
 }
 

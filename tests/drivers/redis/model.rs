@@ -96,6 +96,12 @@ fn run(db: &mut Database, words: &[&str]) -> Value {
             entry.map_or(Value::Nil, text)
         }
         ["LRANGE", key, "0", "-1"] => Value::List(db.get(key).into_iter().flatten().map(text).collect()),
+        // No command of Redis: it counts a client's commands, so that they have only one order.
+        ["TURN", client] => {
+            let turn = &mut db.entry(format!("turn of {client}")).or_insert(["0".into()].into())[0];
+            *turn = (turn.parse::<u64>().expect("it is a count") + 1).to_string();
+            text(turn)
+        }
         _ => panic!("the model lacks {words:?}"),
     }
 }

@@ -29,6 +29,7 @@ pub(crate) struct Session {
     pub(crate) caller: Arc<Caller>,
     /// The index of the session's bucket in `redis.buckets`.
     pub(crate) db: usize,
+    /// The level that the connection or its listener names.
     pub(crate) level: Option<ScopedLevel>,
     pub(crate) listener_level: Option<ScopedLevel>,
     pub(crate) transaction: Transaction,
@@ -55,8 +56,9 @@ impl Session {
         let principal = if gateway.node.knows(&shown) { shown.clone() } else { Principal::Nobody };
         let listed = Listed::new(gateway, slot.caller());
         listed.details.lock().user = principal.user_name().cloned();
+        let in_force = level.or_else(|| gateway.default_level(0));
         Self {
-            caller: Caller::new(gateway, gateway.clients.of(&principal), (&principal, 0), level, slot),
+            caller: Caller::new(gateway, gateway.clients.of(&principal), (&principal, 0), in_force, slot),
             shown,
             principal,
             db: 0,
@@ -71,9 +73,20 @@ impl Session {
         }
     }
 
+    /// The level of the next command; that of the bucket if absent.
+    fn level_in_force(&self) -> Option<ScopedLevel> {
+        let named = self.transaction.is_watching().then_some(Level::Linearizable.into()).or(self.level);
+        named.or_else(|| self.caller.gateway.default_level(self.db))
+    }
+
+    /// Whether `caller` must be renewed, because the upgrade was finalised or the bucket has got another level.
+    pub(crate) fn has_outdated_level(&self) -> bool {
+        self.caller.level != self.level_in_force()
+    }
+
     /// Rebuilds `caller` after a change of login, bucket or level.
     pub(crate) fn renew_caller(&mut self) {
-        let level = self.transaction.is_watching().then_some(Level::Linearizable.into()).or(self.level);
+        let level = self.level_in_force();
         let Caller { gateway, slot, .. } = &*self.caller;
         let client = gateway.clients.of(&self.principal);
         self.caller = Caller::new(gateway, client, (&self.principal, self.db), level, Arc::clone(slot));

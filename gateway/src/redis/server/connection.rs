@@ -261,6 +261,10 @@ impl Connection {
             }
             self.due = None;
             self.session.is_over = parsed.is_err();
+            if self.session.has_outdated_level() {
+                self.finish(stream).await?;
+                self.session.renew_caller();
+            }
             let admitted = match parsed {
                 Ok(Parsed::Command(words)) => self.admit(words, is_logged_in).await,
                 Ok(Parsed::TooLarge) => Err(TOO_LARGE),

@@ -66,7 +66,7 @@ impl Session {
     pub(crate) fn other_master(&self, partition: PartitionId) -> Result<Option<Master>, Error> {
         let (gateway, layout) = (&self.caller.gateway, self.caller.gateway.node.layout());
         let placed = gateway.property(self.caller.bucket.name(), |rules| {
-            let level = match self.listener_level {
+            let level = match self.listener_level.or_else(|| gateway.default_level(self.db)) {
                 Some(level) => gateway.client.default_bucket().at(level).scoped(level.base()),
                 None => layout.regions().level_for(rules, || gateway.node.region()),
             };
