@@ -22,7 +22,8 @@ pub(crate) fn level(session: &mut Session, args: &[Bytes]) -> Answer {
             let gateway = &session.caller.gateway;
             let of_bucket =
                 gateway.property(session.caller.bucket.name(), |rules| gateway.node.layout().regions().level(rules));
-            return Ok(session.level.or(of_bucket).map_or(Reply::Nil, Reply::bulk));
+            let level = session.level.or(gateway.default_level(session.db)).or(of_bucket);
+            return Ok(level.map_or(Reply::Nil, Reply::bulk));
         }
         [level] if option(level) == "default" => session.listener_level,
         [level] => Some(parsed(&option(level))?),
@@ -129,6 +130,7 @@ impl<'a> Options<'a> {
     fn read(session: &Session, args: &'a [Bytes], allowed: &[&str]) -> Result<Self, Error> {
         let mut options =
             Self { bucket: session.caller.bucket.clone(), context: None, ttl: None, id: None, token: None };
+        let mut level = None;
         for pair in args.chunks(2) {
             let [name, value] = pair else { return Err(SYNTAX) };
             let count = || {
@@ -139,7 +141,7 @@ impl<'a> Options<'a> {
             };
             match option(name).as_str() {
                 name if !allowed.contains(&name) => return Err(SYNTAX),
-                "level" => options.bucket = options.bucket.at(parsed::<ScopedLevel>(&option(value))?),
+                "level" => level = Some(parsed::<ScopedLevel>(&option(value))?),
                 "context" => options.context = Some(parsed(&String::from_utf8_lossy(value))?),
                 "ex" if options.ttl.is_none() => options.ttl = Some(Duration::from_secs(count()?)),
                 "px" if options.ttl.is_none() => options.ttl = Some(Duration::from_millis(count()?)),
@@ -148,6 +150,11 @@ impl<'a> Options<'a> {
                 _ => return Err(SYNTAX),
             }
         }
+        // A linearizable write takes no context. So with a context, the default is the level of the bucket.
+        if options.context.is_some() && session.level.is_none() && !session.transaction.is_watching() {
+            options.bucket = session.caller.client.bucket(session.caller.bucket.name());
+        }
+        options.bucket = level.into_iter().fold(options.bucket, Bucket::at);
         options.bucket = options.token.iter().fold(options.bucket, SessionToken::enter);
         Ok(options)
     }
