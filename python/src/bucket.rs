@@ -141,6 +141,12 @@ impl Bucket {
         self.timeout.map_or(TIMEOUT, |it| it.0).as_secs_f64()
     }
 
+    /// Whether the program has named the timeout.
+    #[getter]
+    fn has_timeout(&self) -> bool {
+        self.timeout.is_some()
+    }
+
     #[pyo3(signature = (level=None, timeout=None, session=None, fence=None, via=None, name=None))]
     fn using(
         &self,
@@ -201,6 +207,16 @@ impl Bucket {
 
     fn delete(&self, key: Data, context: Option<Parsed<Context>>, names: Names) -> PyResult<Call> {
         self.retry(names.0, move |bucket| write(bucket.delete(key.0), context, names))
+    }
+
+    /// The read of `update`: linearizable, unless a weaker level is named or the bucket's own is weak or local.
+    fn read_to_replace(&self, key: Data) -> PyResult<Call> {
+        self.call(|bucket| async move {
+            // The read reports an unknown bucket.
+            let merges = bucket.merges_commands().await.unwrap_or(true);
+            let bucket = if merges { bucket } else { bucket.level(quorate_client::Level::Linearizable) };
+            Ok(Read(bucket.get(key.0).await?))
+        })
     }
 
     /// The write of `update`: it replaces what a read has found. False if a linearizable read is out of date.
