@@ -1,6 +1,8 @@
 """The operations on values, which plain clients and their JSON views share."""
 
+import asyncio
 import copy
+import random
 import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Generic, Literal, Self, TypeAlias, cast
@@ -9,12 +11,18 @@ from . import _native
 from ._codec import Codec, Merge, Resolver
 from ._iterators import Items
 from ._levels import Level
-from ._modes import Handle, In, Key, Mode, Out, T, Time, operation
+from ._modes import Blocking, Handle, In, Key, Mode, Out, T, Time, operation
 from ._native import Session, Token, Written
 from ._results import Cas, FeedPage, Read
 from .errors import BatchError, Conflict, Error, OutcomeUnknown
 
 Pairs: TypeAlias = Mapping[str, In] | Mapping[bytes, In] | Iterable[tuple[Key, In]]
+
+# How long `update` tries if the program has named no timeout. It may have to wait for many others.
+_UPDATE_SECONDS = 10
+
+# The pause after a conflict doubles so often. It begins at about the time that a try takes.
+_DOUBLINGS_MAX = 4
 
 
 def _all_of(results: list[T | Error]) -> list[T]:
@@ -148,25 +156,38 @@ class Values(Handle[Mode], Generic[Mode, In, Out]):
     ) -> Out:
         """Reads, merges as `get` does, and replaces what it has read by the result of `change`. Returns the new value.
 
-        The key keeps its content type, and the moment of its expiry unless `ttl` sets another.
-        Concurrent updates leave siblings. At `linearizable` they do not: there `change` runs again after a conflict.
+        No concurrent update is lost: after a conflict `change` runs again, until the timeout, or for 10 seconds if none
+        is named. The key keeps its content type, and the moment of its expiry unless `ttl` sets another.
+
+        If a level below `linearizable` is named, or the bucket's level is weak or local, concurrent updates leave
+        siblings instead.
         """
         bucket, codec = self._at(level), self._codec.resolving(merge)
-        end, left = time.monotonic() + bucket.timeout, bucket.timeout
+        left = bucket.timeout if bucket.has_timeout else _UPDATE_SECONDS
+        end, tries = time.monotonic() + left, 0
+
+        def in_time() -> _native.Bucket:
+            """The requests share a named timeout. A slow `change` does not use it up."""
+            return bucket.using(timeout=max(0, left)) if bucket.has_timeout else bucket
+
         while True:
             began = time.monotonic()
-            read = await self._mode.run(bucket.using(timeout=left).read(key))
-            # The requests share one timeout. A slow `change` does not use it up.
-            left = max(0, left - (time.monotonic() - began))
+            read = await self._mode.run(in_time().read_to_replace(key))
+            left -= time.monotonic() - began
             value = _native.encoded(codec.encode(change(codec.single(read))))
-            sent = time.monotonic()
-            if await self._mode.run(bucket.using(timeout=left).replace(read, (value, codec.is_json), ttl)):
+            if await self._mode.run(in_time().replace(read, (value, codec.is_json), ttl)):
                 return cast(Out, codec.decode(key, value))
-            now = time.monotonic()
-            left -= now - sent
+            now, tries = time.monotonic(), tries + 1
             # A try that the timeout cuts short may leave its outcome unknown.
-            if now + 2 * (now - began) > end:
+            spare = end - now - 2 * (now - began)
+            if spare < 0:
                 raise Conflict(f"others kept changing {key!r} until the timeout. not applied")._with(retryable=True)
+            pause = random.random() * min((now - began) * 2 ** min(tries, _DOUBLINGS_MAX), spare / 2)
+            if self._mode is Blocking:
+                time.sleep(pause)
+            else:
+                await asyncio.sleep(pause)
+            left = end - time.monotonic()
 
     @operation
     async def cas(

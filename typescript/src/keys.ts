@@ -15,6 +15,15 @@ import { backoffMs, sleep } from "./waiting.js";
 
 const VALUE_BYTES_MAX = 1 << 20;
 
+/** How long the client goes by the level that a node has told for a bucket. */
+const LEVEL_KNOWN_MS = 10_000;
+
+/** Levels that are neither weak nor local. */
+const STRICT_LEVELS = /^(quorum|each_quorum|all|linearizable)$/;
+
+/** For each client and bucket: the level of an `update` that names none, and until when that counts. */
+const updateLevels = new WeakMap<Retries, Map<string, { level?: Level; until: number }>>();
+
 /** What a handle applies to all its calls. */
 export interface Defaults<In, Out> extends Options {
   format: Format<In, Out>;
@@ -81,7 +90,7 @@ export class Keys<In = Data, Out = string> {
   }
 
   async get(key: Data, options: CallOptions = {}): Promise<Read<Out>> {
-    const answer = await this.#send(key, { kind: "read", path: this.path(key) }, options);
+    const answer = await this.#read(key, options);
     const behind = answer.header("quorate-staleness")?.match(/behind-ms=(\d+)/)?.[1];
     const behindMs = behind === undefined ? undefined : Number(behind);
     if (answer.response.status === 300) return readOf(this.format, answer.json(), behindMs);
@@ -122,8 +131,9 @@ export class Keys<In = Data, Out = string> {
   }
 
   /**
-   * As `merge`, but if the handle has a resolver, `change` gets at most one value.
-   * At `linearizable` it runs `change` again after a conflict, until the timeout.
+   * As `merge`, but no concurrent update is lost: after a conflict it runs `change` again, until the timeout.
+   * If the handle has a resolver, `change` gets at most one value.
+   * Where a level below `linearizable` is named, or the bucket's is weak or local, concurrent updates leave siblings.
    */
   async update<T extends In>(
     key: Data,
@@ -133,9 +143,10 @@ export class Keys<In = Data, Out = string> {
     const end = performance.now() + (options.timeoutMs ?? this.defaults.timeoutMs ?? TIMEOUT_MS);
     const resolved = (values: Out[], read: Read<Out>) =>
       change(this.format.resolver && values.length > 1 ? [read.value as Out] : values, read);
+    const level = options.level ?? this.defaults.level ?? (await this.#levelOfUpdates(key, options));
     for (let tries = 1; ; tries++) {
       try {
-        return await this.merge(key, resolved, options);
+        return await this.merge(key, resolved, { ...options, level });
       } catch (error) {
         if (!(error instanceof Conflict)) throw error;
         if (performance.now() > end) throw outOfTime("update", tries, error);
@@ -264,6 +275,23 @@ export class Keys<In = Data, Out = string> {
 
   protected level({ level = this.defaults.level, fence = this.defaults.fence }: Options): Level | undefined {
     return fence === undefined ? level : "linearizable";
+  }
+
+  /** `linearizable`, or none if the bucket's level is weak or local. The answer to a read tells that level. */
+  async #levelOfUpdates(key: Data, options: CallOptions): Promise<Level | undefined> {
+    // A fence raises the level of the read, which then tells nothing about the bucket.
+    if (this.level(options)) return undefined;
+    const known = updateLevels.get(this.retries)?.get(this.name);
+    if (known && performance.now() < known.until) return known.level;
+    const told = (await this.#read(key, options)).header("quorate-level") ?? "";
+    const level = STRICT_LEVELS.test(told) ? "linearizable" : undefined;
+    const ofClient = updateLevels.get(this.retries) ?? new Map();
+    updateLevels.set(this.retries, ofClient.set(this.name, { level, until: performance.now() + LEVEL_KNOWN_MS }));
+    return level;
+  }
+
+  #read(key: Data, options: CallOptions): Promise<Answer> {
+    return this.#send(key, { kind: "read", path: this.path(key) }, options);
   }
 
   #names(key: Data): Call["names"] {

@@ -3,13 +3,14 @@
 //! **Promise.** A program gets back the value that it stored, or a typed error. The bucket's resolver merges siblings:
 //! a `get` merges them in memory, and an `update` stores the merged value.
 //!
-//! **`update` at `linearizable` is a transaction on its key**: it reads, changes, and writes by compare-and-set. After
-//! a conflict it retries with the new value, until its deadline. Among concurrent tries one always succeeds. The
+//! **`update` is a transaction on its key**: it reads, changes, and writes by compare-and-set. After a conflict it
+//! backs off, and retries with the new value until its deadline. Among concurrent tries one always succeeds. The
 //! updates of one client wait for each other.
 //!
-//! At other levels `update` reads, merges, changes and writes with the context of its read, so the write replaces only
-//! the values that were read. Two concurrent updates leave two siblings, which the next update merges. Choose a
-//! resolver that loses nothing then: a union, a maximum, or a sum of separate parts; not "the later one".
+//! That needs a majority. If the caller names a level below `linearizable`, or the bucket's level is weak or local,
+//! `update` instead writes with the context of its read, so the write replaces only the values that were read. Two
+//! concurrent updates leave two siblings, which the next update merges. Choose a resolver that loses nothing then: a
+//! union, a maximum, or a sum of separate parts; not "the later one".
 
 pub(crate) mod streams;
 
@@ -24,7 +25,7 @@ use quorate_protocol::api::failure::Reason;
 use quorate_protocol::{Body, Level, MediaType, Outcome};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::bucket::Bucket;
 use crate::error::Error;
@@ -35,11 +36,18 @@ use crate::kv::json::decode;
 use crate::kv::key_text::KeyText;
 use crate::kv::token::Token;
 use crate::kv::write::{Write, Written};
+use crate::net::conditions::Limit;
 use crate::operation::clock::Budget;
 
 /// The most times that an update below `linearizable` reads and writes before giving up. Each write already retries by
 /// itself until its deadline.
 pub const UPDATE_TRIES_MAX: u32 = 8;
+
+/// How long a linearizable update tries if the caller has given no deadline. It may have to wait for many others.
+const UPDATE_DEADLINE: Limit = Limit::Default(Duration::from_secs(10));
+
+/// The pause after a conflict doubles so often. It begins at about the time that a try takes.
+const DOUBLINGS_MAX: u32 = 4;
 
 type Resolver<T> = dyn Fn(Vec<T>) -> T + Send + Sync;
 
@@ -87,7 +95,7 @@ pub enum TypedError {
     /// The key has siblings, and there is no resolver to merge them. Nothing was written.
     #[error(transparent)]
     Conflict(#[from] Box<Conflict>),
-    /// An update at `linearizable` lost to other updates, or waited for them, until its deadline. Nothing was written.
+    /// A linearizable update lost to other updates, or waited for them, until its deadline. Nothing was written.
     #[error("others were updating {} until the deadline; nothing was written, after {tries} tries", KeyText(key))]
     Overtaken {
         /// The key that was not updated.
@@ -252,12 +260,16 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         Ok(Expect::value(encode(&[], value)?))
     }
 
-    /// Updates a key: reads it, merges the siblings, applies `change`, and writes with the context of the read. At
-    /// `linearizable`, the result is set only if the key has not changed since the read. The key keeps its expiry,
-    /// unless this handle has a [`ttl`](Self::ttl).
+    /// Updates a key: reads it, merges the siblings, applies `change`, and sets the result if the key has not changed
+    /// since the read. So no concurrent update is lost. The key keeps its expiry, unless this handle has a
+    /// [`ttl`](Self::ttl).
     ///
-    /// `change` gets `None` for an absent key. It runs again if the write was refused and a new read may help: up to
-    /// [`UPDATE_TRIES_MAX`] times, or at `linearizable` until the deadline. One deadline covers all tries.
+    /// `change` gets `None` for an absent key. It runs again after each conflict, until the deadline: 10 seconds, unless
+    /// the caller has given one. One deadline covers all tries.
+    ///
+    /// If the handle names a level below `linearizable`, or the bucket's level is weak or local, the update writes with
+    /// the context of its read, and concurrent updates leave siblings. `change` then runs again only if the write was
+    /// refused and a new read may help, up to [`UPDATE_TRIES_MAX`] times.
     ///
     /// # Errors
     /// [`TypedError`]. If the outcome of a write is unknown, the update returns that error and does not retry.
@@ -269,6 +281,8 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         let key = key.as_ref();
         let budget = self.bucket.inner.budget(self.bucket.settings.deadline);
         if self.is_linearizable(budget).await {
+            let is_given = matches!(self.bucket.settings.deadline, Limit::Given(_));
+            let budget = if is_given { budget } else { self.bucket.inner.budget(UPDATE_DEADLINE) };
             return self.update_by_cas(key, budget, change).await;
         }
         let mut tries = 1;
@@ -295,22 +309,26 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         else {
             return Err(TypedError::Overtaken { key: name, tries: 0 });
         };
+        // A longer time for all tries does not make one request wait longer.
+        let left = || budget.total_left().min(self.bucket.inner.link_settings.time_for(self.bucket.settings.deadline));
         let mut tries = 0;
         loop {
             let begun = Instant::now();
             // The values in a conflict would save this read, but they lack the expiry.
-            let read = self.bucket.get(key).deadline(budget.total_left()).await?;
+            let read = self.bucket.get(key).level(Level::Linearizable).deadline(left()).await?;
             let (value, body) = self.changed(&read, &mut change)?;
             let token = read.token().expect("a linearizable read tells the token");
-            let compared = self.compare(key, token.into(), body).deadline(budget.total_left()).in_full().await?;
+            let compared = self.compare(key, token.into(), body).deadline(left()).in_full().await?;
             tries += 1;
             if compared.value.is_applied() {
                 return Ok(Updated { value, written: Written::by_change(&compared) });
             }
             // A try that the deadline interrupts would have an unknown outcome.
-            if budget.total_left() < begun.elapsed() {
+            let took = begun.elapsed();
+            let Some(spare) = budget.total_left().checked_sub(2 * took) else {
                 return Err(TypedError::Overtaken { key: name, tries });
-            }
+            };
+            sleep((took * (1 << tries.min(DOUBLINGS_MAX))).min(spare / 2).mul_f64(rand::random())).await;
         }
     }
 
@@ -330,13 +348,13 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         ttl.into_iter().fold(self.bucket.cas(key).expect(expect).write(body), Change::ttl)
     }
 
-    /// Whether operations of this bucket are linearizable. The first operation reports an unknown bucket.
+    /// Whether updates are linearizable. They follow the rule of commands on collections. The update's read reports an
+    /// unknown bucket.
     async fn is_linearizable(&self, budget: Budget) -> bool {
-        let level = match self.bucket.settings.level {
-            Some(level) => Some(level),
-            None => self.bucket.inner.bucket(&self.bucket.name, budget).await.ok().map(|(_, info)| info.level),
-        };
-        level == Some(Level::Linearizable)
+        let Bucket { inner, name, settings } = &self.bucket;
+        let found = inner.bucket(name, budget).await;
+        let level = found.map(|(snapshot, info)| settings.level_of_commands(&info, &snapshot.regions));
+        level.ok().or(settings.level).is_none_or(|level| level == Level::Linearizable)
     }
 
     /// Decodes the value of a read. The resolver of this typed handle takes precedence over the bucket's resolver.

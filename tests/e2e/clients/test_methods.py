@@ -16,6 +16,7 @@ import json
 import os
 import re
 import subprocess
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -24,6 +25,7 @@ import pytest
 import requests
 
 from conftest import eventually
+from resp import PATIENCE
 from test_scenarios import CLIENTS, NotApplied, OutcomeUnknown, addresses, all_paused, connected, driver
 from wheel import installed_python
 
@@ -278,6 +280,30 @@ def test_an_update_keeps_the_moment_of_the_expiry_and_the_content_type(everybody
         kv("call", calls=[named("update", f"kept:{level}")], level=level, resolve="newest")
         assert expiries() == before, name
     assert stored(cluster, "default", f"kept:{level}").text == "3"
+
+
+def test_concurrent_updates_that_name_no_level_lose_no_change(cluster):
+    """They wrote at `quorum`, and the resolver dropped all siblings but one."""
+    def count(client):
+        with driver(client) as kv:
+            kv("connect", **addresses(cluster))
+            barrier.wait(PATIENCE)
+            for _ in range(10):
+                kv("call", calls=[named("update", "raced")], resolve="newest")
+
+    barrier = threading.Barrier(len(2 * CLIENTS))
+    with ThreadPoolExecutor(barrier.parties) as pool:
+        list(pool.map(count, 2 * CLIENTS))
+    assert stored(cluster, "default", "raced").text == str(10 * barrier.parties)
+
+
+def test_an_update_in_a_weak_bucket_needs_no_majority(cluster):
+    cluster.create_bucket("weak", "--level", "one")
+    with cluster.fault("partition n1|n2,n3"):
+        for client in CLIENTS:
+            with driver(client) as kv:
+                kv("connect", **addresses(cluster, order=[1]))
+                kv("call", calls=[named("update", client)], bucket="weak")
 
 
 def siblings(cluster, key, *values):
