@@ -25,8 +25,6 @@ storage:
 
 # Keys of docs/manual/configuration.toml, by section: {store: {block_cache: 1 GiB}, bucket: [{name: carts}]}. A change
 # restarts the pods, one at a time. The default of cluster.id is NAME.NAMESPACE.
-# `helm install` makes linearizable the default of redis.level, and an upgrade keeps the default that a release has.
-# With `helm template`, write it here: {redis: {level: linearizable}}.
 config: {}
 
 # Whether pods must be on different machines and evenly in zones ("required"), or only should ("preferred").

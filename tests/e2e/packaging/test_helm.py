@@ -287,19 +287,19 @@ def test_a_wrong_value_is_named(values, error, shell):
     assert done.returncode != 0 and error in done.stderr
 
 
-def test_a_new_release_serves_redis_at_linearizable_and_an_upgrade_changes_no_level(shell, plane):
+def test_a_new_release_names_no_redis_level_and_an_upgrade_changes_none(shell, plane):
     def levels(command):
         return set(re.findall(r'^ +level = "(.*)"$', shell(command), re.M))
 
     shell("kubectl create namespace levels")
     release = f"quorate {CHART} --namespace levels --set image=quorate,nodeSelector.machine=none"
     upgrade = f"helm upgrade {release} --dry-run=server"
-    assert "Redis clients work at linearizable" in shell(f"helm install {release}")
-    assert levels("helm get manifest quorate --namespace levels") == levels(upgrade) == {"linearizable"}
+    shell(f"helm install {release}")
+    assert levels("helm get manifest quorate --namespace levels") == levels(upgrade) == set()
+    # As the chart of 0.1.3 has left it.
+    shell("kubectl annotate configmap quorate --namespace levels quorate/default-redis-level=linearizable")
+    assert levels(upgrade) == {"linearizable"}
     assert levels(f"{upgrade} --set config.redis.level=one") == {"one"}
-    # As an older chart has left it.
-    shell("kubectl annotate configmap quorate --namespace levels quorate/default-redis-level-")
-    assert levels(upgrade) == levels(f"helm template {release}") == set()
     shell("helm uninstall quorate --namespace levels")
 
 

@@ -16,18 +16,13 @@
 {{- end -}}
 
 {{/*
-The level of Redis clients unless config.redis.level is set; empty for that of each bucket. A new release gets
-linearizable, and its ConfigMap remembers that. An older one must not change. `helm template` cannot tell them apart: it
-sees no cluster, not even an empty list.
+The level of Redis clients unless config.redis.level is set; mostly empty. An earlier chart has noted linearizable in
+the ConfigMap of a new release. Such a release keeps the level, or it would be at quorum until it is finalised.
 */}}
 {{- define "quorate.defaultRedisLevel" -}}
 {{- if not (hasKey . "defaultRedisLevel") -}}
   {{- $before := lookup "v1" "ConfigMap" .Release.Namespace (include "quorate.name" .) -}}
-  {{- $level := dig "metadata" "annotations" "quorate/default-redis-level" "" $before -}}
-  {{- if and .Release.IsInstall (not $before) (lookup "v1" "ConfigMap" .Release.Namespace "") -}}
-    {{- $level = "linearizable" -}}
-  {{- end -}}
-  {{- $_ := set . "defaultRedisLevel" $level -}}
+  {{- $_ := set . "defaultRedisLevel" (dig "metadata" "annotations" "quorate/default-redis-level" "" $before) -}}
 {{- end -}}
 {{- .defaultRedisLevel -}}
 {{- end -}}
