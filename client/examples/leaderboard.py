@@ -1,10 +1,9 @@
 """A leaderboard, written for Redis. It knows nothing of Quorate.
 
-    python3 client/examples/leaderboard.py --port 6579 --games 1000
+    python3 client/examples/leaderboard.py --games 1000
 
 Players play games side by side. Each game is booked once, also if its connection breaks. At last the board is printed,
-and compared with what was played. It expects one order of all commands, as one Redis server has: port 6579 of the demo
-is linearizable.
+and compared with what was played. It expects one order of all commands, as one Redis server has.
 """
 
 import argparse

@@ -25,17 +25,9 @@ FOR_GO_REDIS_5 = {
     "(ctx, ": "(",
     "*redis.Conn": "*redis.Client",
     "MaxRetries:  -1": "MaxRetries: 0",
-    "OnConnect:   setLevel": "Dialer: dialAndSetLevel",
     "TxPipelined": "Pipelined",
     "redis.Pipeliner": "*redis.Pipeline",
 }
-ON_CONNECT_OF_GO_REDIS_5 = """
-func dialAndSetLevel() (net.Conn, error) {
-    conn, err := net.Dial("tcp", os.Args[1])
-    options := redis.Options{Dialer: func() (net.Conn, error) { return conn, err }, ReadTimeout: time.Minute}
-    return conn, setLevel(ctx, redis.NewClient(&options))
-}
-"""
 
 
 def build_go(folder: Path) -> list[str | Path]:
@@ -44,7 +36,6 @@ def build_go(folder: Path) -> list[str | Path]:
         for new, old in FOR_GO_REDIS_5.items():
             assert new in source
             source = source.replace(new, old)
-        source += ON_CONNECT_OF_GO_REDIS_5
     (folder / "shop.go").write_text(source)
     offline = {"GO111MODULE": "off", "GOPATH": GOPATH.lstrip(":"), "GOCACHE": str(folder / "cache"), "CGO_ENABLED": "0"}
     subprocess.run(["go", "build", "shop.go"], cwd=folder, env=os.environ | offline, check=True)
@@ -75,7 +66,6 @@ class Faults:
 
     def __call__(self, program: socket.socket) -> None:
         with contextlib.closing(self.cluster.connect()) as node, program.makefile("rb") as requests:
-            assert node("QUORATE", "LEVEL", "quorum") == "OK"
             while head := requests.readline():
                 words = [requests.read(int(requests.readline()[1:]) + 2)[:-2] for _ in range(int(head[1:]))]
                 command = words[0].decode().upper()

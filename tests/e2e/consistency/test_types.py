@@ -180,7 +180,7 @@ def test_a_watch_is_told_of_a_removal(cluster):
 
 
 def test_the_leaderboard_is_right_although_nodes_are_killed(cluster):
-    port = str(cluster.port("redis_linearizable"))
+    port = str(cluster.port())
     program = [sys.executable, ROOT / "client/examples/leaderboard.py", "--port", port]
     booked = cluster.connect(node=2)
     with subprocess.Popen([*program, "--games", "150"], stdout=subprocess.PIPE, text=True) as leaderboard:

@@ -121,7 +121,7 @@ def test_a_page_goes_as_it_says_beside_a_demo(name, home, network):
     with demo() as cluster:
         if name == "watch.md":
             cluster.cli("mput", "cart:7", "milk", "user:kim", "7")
-        ports = {"6379": cluster.port(), "6579": cluster.port("redis_linearizable"), "8400": cluster.port("http")}
+        ports = {"6379": cluster.port(), "8400": cluster.port("http")}
         # A node that the page starts itself keeps its ports, at another address.
         own = {"10.0.0.": network, "127.0.0.9": f"{network}9", '"127.0.0.1:': f'"{network}1:'}
         prompt = cluster.prompt if name == "first-hour.md" else None

@@ -18,11 +18,11 @@ SEED = int(os.environ.get("SEED", 1))
 # Redis adds floats with the `long double` of its processor. Quorate adds as on x86, everywhere.
 HAS_OUR_FLOATS = platform.machine() == "x86_64"
 
-both_listeners = pytest.mark.parametrize("door", ["redis", "redis_linearizable"])
+both_levels = pytest.mark.parametrize("level", ["quorum", None])
 
 
-def answers(address, steps, protocol, is_pipelined):
-    first, other = Connection(address), Connection(address)
+def answers(address, level, steps, protocol, is_pipelined):
+    first, other = Connection(address).at(level), Connection(address).at(level)
     for connection in first, other:
         connection("HELLO", protocol)
     if keys := first("KEYS", "*"):
@@ -55,10 +55,10 @@ def agree(step, theirs, ours):
     return their_bytes == our_bytes
 
 
-def compare(real_redis, port, steps, protocol=2, is_pipelined=True):
+def compare(real_redis, port, steps, protocol=2, is_pipelined=True, level=None):
     is_redis7 = "redis_version:7.0." in Connection(real_redis)("INFO", "server")
     steps = [step for step in steps if is_redis7 or step.mark != "redis7:"]
-    both = [list(answers(address, steps, protocol, is_pipelined)) for address in (real_redis, port)]
+    both = [list(answers(*server, steps, protocol, is_pipelined)) for server in ((real_redis, None), (port, level))]
     differences = [
         f"{' ; '.join(step.text[:200] for step in steps[max(place - 3, 0):place + 1])}\n"
         f"    expected {step.ours or theirs[0][:200]}\n    answered {ours[0][:200]}"
@@ -73,14 +73,14 @@ def test_the_script_has_hundreds_of_commands():
     assert sum(not step.ours for steps in SECTIONS.values() for step in steps) >= 400
 
 
-@both_listeners
+@both_levels
 @pytest.mark.parametrize("heading", SECTIONS)
-def test_the_script_is_answered_as_by_redis(cluster, real_redis, heading, door):
+def test_the_script_is_answered_as_by_redis(cluster, real_redis, heading, level):
     if heading == "floats" and not HAS_OUR_FLOATS:
         pytest.skip("Redis has other floats on this processor")
     for protocol, is_pipelined in itertools.product([2, 3], [False, True]):
         print(f"RESP{protocol}, pipelined: {is_pipelined}")
-        compare(real_redis, cluster.port(door), SECTIONS[heading], protocol, is_pipelined)
+        compare(real_redis, cluster.port(), SECTIONS[heading], protocol, is_pipelined, level)
 
 
 FRAMES = {
@@ -249,17 +249,17 @@ def random_patterns(rng):
     yield from ("KEYS " + word("abc**?[[]]^-\\", 6) for _ in range(600))
 
 
-@both_listeners
+@both_levels
 @pytest.mark.parametrize("commands", [random_commands, random_collections, random_floats, random_patterns])
-def test_random_commands_are_answered_as_by_redis(cluster, real_redis, commands, door):
+def test_random_commands_are_answered_as_by_redis(cluster, real_redis, commands, level):
     print(f"SEED={SEED}")
-    rng = random.Random(f"{SEED} {door}")
-    compare(real_redis, cluster.port(door), [Step(text) for text in commands(rng)], rng.choice([2, 3]))
+    rng = random.Random(f"{SEED} {level}")
+    compare(real_redis, cluster.port(), [Step(text) for text in commands(rng)], rng.choice([2, 3]), level=level)
 
 
-@pytest.mark.parametrize("door, protocol", [("redis", 2), ("redis_linearizable", 3)])
+@pytest.mark.parametrize("level, protocol", [("quorum", 2), (None, 3)])
 @pytest.mark.parametrize("commands", [random_large_collections, long_transactions])
-def test_large_collections_answer_as_in_redis(cluster, real_redis, commands, door, protocol):
+def test_large_collections_answer_as_in_redis(cluster, real_redis, commands, level, protocol):
     print(f"SEED={SEED}")
-    steps = [Step(text) for text in commands(random.Random(f"{SEED} {door}"))]
-    compare(real_redis, cluster.port(door), steps, protocol, is_pipelined=False)
+    steps = [Step(text) for text in commands(random.Random(f"{SEED} {level}"))]
+    compare(real_redis, cluster.port(), steps, protocol, is_pipelined=False, level=level)

@@ -26,11 +26,11 @@ PROGRAMS = Path(__file__).with_name("libraries")
 
 @pytest.fixture
 def urls(request):
-    """The linearizable listeners of three nodes."""
+    """The Redis ports of three nodes. No level is named."""
     if port := os.environ.get("LIBRARIES_PORT"):
         return [f"redis://127.0.0.1:{port}"] * 3
     cluster = request.getfixturevalue("cluster")
-    return [f"redis://127.0.0.1:{cluster.port('redis_linearizable', node)}" for node in (1, 2, 3)]
+    return [f"redis://127.0.0.1:{cluster.port(node=node)}" for node in (1, 2, 3)]
 
 
 def connect(url):

@@ -9,14 +9,8 @@ import requests
 from conftest import demo, eventually
 from resp import encode
 from script import Step
-from test_differential import SEED, compare
+from test_differential import SEED, both_levels, compare
 from test_redis_order import pipeline
-
-
-def at(cluster, level, node=1):
-    redis = cluster.connect(node=node)
-    assert redis("QUORATE", "LEVEL", level) == "OK"
-    return redis
 
 
 def served(cluster):
@@ -40,17 +34,17 @@ def runs_on_one_key(rng):
         yield from ["other: PING", "GET k", "LRANGE k 0 -1", "EXPIRETIME k"]
 
 
-@pytest.mark.parametrize("door", ["redis", "redis_linearizable"])
-def test_runs_of_commands_on_one_key_are_answered_as_by_redis(cluster, real_redis, door):
+@both_levels
+def test_runs_of_commands_on_one_key_are_answered_as_by_redis(cluster, real_redis, level):
     print(f"SEED={SEED}")
-    steps = [Step(text) for text in runs_on_one_key(random.Random(f"{SEED} {door}"))]
-    compare(real_redis, cluster.port(door), steps)
+    steps = [Step(text) for text in runs_on_one_key(random.Random(f"{SEED} {level}"))]
+    compare(real_redis, cluster.port(), steps, level=level)
 
 
 @pytest.mark.parametrize("level", ["one", "quorum", "all", "linearizable"])
 @pytest.mark.parametrize("verb", ["RPUSH", "INCRBY", "SET"])
 def test_a_run_of_one_command_shares_a_request_at_any_level(cluster, level, verb):
-    redis, key, before = at(cluster, level), f"{verb} {level}", served(cluster)
+    redis, key, before = cluster.connect(level=level), f"{verb} {level}", served(cluster)
     answers = pipeline(redis, *([verb, key, 1] for _ in range(100)))
     assert answers == (["OK"] * 100 if verb == "SET" else list(range(1, 101)))
     assert served(cluster) - before < 50
@@ -58,7 +52,7 @@ def test_a_run_of_one_command_shares_a_request_at_any_level(cluster, level, verb
 
 @pytest.mark.parametrize("level", ["quorum", "linearizable"])
 def test_different_commands_on_one_key_share_a_commit(cluster, level):
-    redis, key, before = at(cluster, level), f"hash {level}", served(cluster)
+    redis, key, before = cluster.connect(level=level), f"hash {level}", served(cluster)
     commands = [it for n in range(50) for it in (["HSET", key, n // 2, n], ["HLEN", key])]
     assert pipeline(redis, *commands) == [it for n in range(50) for it in (1 - n % 2, n // 2 + 1)]
     assert served(cluster) - before < 50
@@ -66,7 +60,7 @@ def test_different_commands_on_one_key_share_a_commit(cluster, level):
 
 @pytest.mark.parametrize("level", ["quorum", "linearizable"])
 def test_a_refused_command_spares_the_others(cluster, level):
-    redis, key = at(cluster, level), f"spared {level}"
+    redis, key = cluster.connect(level=level), f"spared {level}"
     commands = [["SET", key, 1], ["INCR", key], ["RPUSH", key, "x"], ["SET", "k" * 70_000, 1], ["INCR", key]]
     answers = pipeline(redis, *commands, ["SETRANGE", key, 2 << 20, "x"], ["INCR", key], ["INCR", key], ["GET", key])
     kinds = [it.split()[0] if isinstance(it, str) else it for it in answers]
@@ -75,7 +69,7 @@ def test_a_refused_command_spares_the_others(cluster, level):
 
 @pytest.mark.parametrize("level", ["quorum", "linearizable"])
 def test_large_answers_wait_for_a_client_that_reads_late(cluster, level):
-    redis, value = at(cluster, level), "v" * (1 << 20)
+    redis, value = cluster.connect(level=level), "v" * (1 << 20)
     assert redis("SET", "large", value) == "OK"
     redis.send(encode("GET", "large") * 100)
     assert all(redis.read()[1] == value for _ in range(100))
@@ -85,7 +79,7 @@ def test_settle_says_what_became_of_a_shared_commit():
     """The nodes do not notice a partition, and the keys have prepared ballots. So n1 sends its votes at once."""
     with demo("--set", "peer.heartbeat_timeout=60s", "--set", 'redis.buckets=["strict"]') as cluster:
         cluster.create_bucket("strict", "--write-mode", "lin_only", "--level", "linearizable")
-        redis, keys = at(cluster, "linearizable"), ["a", "b", "c"]
+        redis, keys = cluster.connect(), ["a", "b", "c"]
 
         def unknown():
             assert pipeline(redis, *(["SET", key, 1] for key in [*keys, "taken"])) == ["OK"] * 4
@@ -96,6 +90,6 @@ def test_settle_says_what_became_of_a_shared_commit():
 
         *counted, unchanged = eventually(unknown)
         assert unchanged[0] == "-UNAVAILABLE"
-        other = at(cluster, "linearizable", node=2)
+        other = cluster.connect(node=2)
         fates = {(other("QUORATE", "SETTLE", key, counted[0][1]), other("GET", key)) for key in keys}
         assert fates in [{("applied", "2")}, {("not_applied", "1")}]

@@ -21,7 +21,7 @@ def cluster():
 
 @pytest.fixture
 def redis(cluster):
-    return cluster.connect().resp3()
+    return cluster.connect(level="quorum").resp3()
 
 
 def make_siblings(redis, key):
@@ -30,24 +30,24 @@ def make_siblings(redis, key):
         redis("QUORATE", "PUT", key, value, "CONTEXT", context, "LEVEL", "all")
 
 
-@pytest.mark.parametrize("door", ["redis", "redis_linearizable"])
-def test_a_connection_reads_its_own_writes(cluster, door):
+@pytest.mark.parametrize("level", ["quorum", "linearizable"])
+def test_a_connection_reads_its_own_writes(cluster, level):
     """INCR and DEL are linearizable. A plain read at `quorum` can overtake the news that they were chosen."""
-    redis = cluster.connect(door)
+    redis = cluster.connect(level=level)
     for number in range(500):
         key = f"own{number % 50}"
         assert [redis(command, key) for command in ["INCR", "GET", "DEL", "GET"]] == [1, "1", 1, None]
 
 
-@pytest.mark.parametrize("door", ["redis", "redis_linearizable"])
-def test_a_connection_lists_its_own_writes(cluster, door):
-    redis, key = cluster.connect(door), "{own}" + door
+@pytest.mark.parametrize("level", ["quorum", "linearizable"])
+def test_a_connection_lists_its_own_writes(cluster, level):
+    redis, key = cluster.connect(level=level), "{own}" + level
     for _ in range(300):
         assert [redis(command, key) for command in ["INCR", "KEYS", "DEL", "KEYS"]] == [1, [key], 1, []]
 
 
-def test_the_level_comes_from_the_command_the_connection_the_listener_or_the_bucket(cluster):
-    for door, level in ("redis", "quorum"), ("redis_one", "one"), ("redis_linearizable", "linearizable"):
+def test_the_level_comes_from_the_command_the_connection_or_the_listener(cluster):
+    for door, level in ("redis", "linearizable"), ("redis_one", "one"), ("redis_linearizable", "linearizable"):
         redis = cluster.connect(door).resp3()
         assert redis("QUORATE", "LEVEL") == redis("QUORATE", "EXPLAIN", "a")["level"] == level
         for back in ["QUORATE", "LEVEL", "DEFAULT"], ["RESET"]:
@@ -56,6 +56,25 @@ def test_the_level_comes_from_the_command_the_connection_the_listener_or_the_buc
             assert redis("QUORATE", "EXPLAIN", "a", "LEVEL", "r2w1")["needed"] == 2
             redis(*back)
             assert redis("QUORATE", "LEVEL") == level
+
+
+def test_with_no_level_named_only_a_weak_bucket_is_not_linearizable():
+    """One connection stays open, and follows the level of its bucket."""
+    with demo("--nodes", "1") as cluster:
+        redis = cluster.connect().resp3()
+        for of_bucket, level in ("one", "one"), ("all", "linearizable"), ("r1w1", "r1w1"), ("quorum", "linearizable"):
+            cluster.cli("bucket", "set", "default", "--level", of_bucket)
+            eventually(lambda level=level: redis("QUORATE", "LEVEL") == level)
+            assert redis("QUORATE", "EXPLAIN", "a")["level"] == level
+
+
+def test_a_write_with_a_context_needs_no_level(cluster):
+    redis = cluster.connect().resp3()
+    make_siblings(redis, "merged")
+    found = redis("QUORATE", "SIBLINGS", "merged")
+    assert sorted(found["values"]) == ["eggs", "jam"]
+    assert redis("QUORATE", "PUT", "merged", "eggs,jam", "CONTEXT", found["context"]).startswith("c1.")
+    assert redis("QUORATE", "SIBLINGS", "merged")["values"] == ["eggs,jam"]
 
 
 def test_wrong_subcommands_are_refused(redis):
@@ -211,9 +230,9 @@ def test_a_slow_reader_costs_a_bounded_amount_and_loses_nothing(cluster, redis):
     assert redis("SET", "large", "v" * MIB) == "OK"
     with contextlib.closing(cluster.connect()) as slow:
         slow.send(encode("GET", "large") * 1000)
-        eventually(lambda: cluster.metric("quorate_connection_bytes") > 16 * MIB)
+        eventually(lambda: cluster.metric("quorate_connection_bytes") > 4 * MIB)
         for _ in range(150):
-            assert cluster.metric("quorate_connection_bytes") <= 128 * MIB
+            assert cluster.metric("quorate_connection_bytes") <= 32 * MIB
             assert len(slow.read()[1]) == MIB
     eventually(lambda: cluster.metric("quorate_connection_bytes") < 4 * MIB)
 
@@ -227,7 +246,7 @@ def test_slow_readers_are_closed_when_memory_gets_scarce(cluster, redis):
 
     assert redis("SET", "large", "v" * MIB) == "OK"
     with contextlib.ExitStack() as stack:
-        readers = [stack.enter_context(contextlib.closing(cluster.connect())) for _ in range(8)]
+        readers = [stack.enter_context(contextlib.closing(cluster.connect())) for _ in range(48)]
         for reader in readers:
             reader.send(encode("GET", "large") * 1000)
         eventually(lambda: any(map(is_closed, readers)))

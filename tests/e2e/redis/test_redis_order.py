@@ -1,11 +1,11 @@
-"""At `linearizable`, clients on several nodes see what the clients of one Redis server would see."""
+"""With no level named, clients on several nodes see what the clients of one Redis server would see."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from resp import encode
+from resp import PATIENCE, encode
 from test_redis_large import transaction
 
 ROUNDS = 60
@@ -16,7 +16,6 @@ def together(cluster):
     def run(*works):
         """Runs functions of a connection side by side, at the nodes in turn."""
         connections = [cluster.connect(node=1 + index % 3) for index in range(len(works))]
-        assert all(redis("QUORATE", "LEVEL", "linearizable") == "OK" for redis in connections)
         with ThreadPoolExecutor(len(works)) as pool:
             return list(pool.map(lambda work, redis: work(redis), works, connections))
 
@@ -59,6 +58,17 @@ def test_one_client_is_told_that_it_has_added_or_removed_an_entry(together, add,
 def test_each_push_is_told_another_length(together):
     told = together(*[lambda redis: [redis("RPUSH", "list", "v") for _ in range(ROUNDS)]] * 3)
     assert sorted(sum(told, [])) == list(range(1, 3 * ROUNDS + 1))
+
+
+def test_a_set_beside_an_incr_is_not_lost(together):
+    """At `quorum` both became siblings, and the sum hid the value of the SET."""
+    keys, barrier = [f"raced{number}" for number in range(ROUNDS)], threading.Barrier(2)
+
+    def each(name, *more):
+        return lambda redis: [(barrier.wait(PATIENCE), redis(name, key, *more)) for key in keys]
+
+    together(each("SET", 1000), each("INCR"))
+    assert set(together(lambda redis: redis("MGET", *keys))[0]) <= {"1000", "1001"}
 
 
 def test_an_mset_is_seen_whole(together):
