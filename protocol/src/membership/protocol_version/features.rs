@@ -128,8 +128,8 @@ features! {
         omits_unused_groups,
     }
     V22 {
-        /// Whether the Redis port and `update` are linearizable where no weaker level is named.
-        has_linearizable_defaults else "The Redis port and `update` work at the bucket's level, by default `quorum`.",
+        /// Whether the Redis port is linearizable where no weaker level is named.
+        has_linearizable_defaults else "The Redis port works at the bucket's level, by default `quorum`.",
         /// Whether a read gives one value for siblings that plain puts have left, and fails for other siblings.
         has_plain_values else "Plain puts that overlap leave siblings, and HTTP answers siblings with status 300.",
         /// Whether every strict write is announced or offered, also one with a context.
