@@ -57,7 +57,7 @@ pub struct ClusterBuilder {
 pub struct Ports {
     /// The port for HTTP and the console.
     pub http: u16,
-    /// The port for Redis clients that names no level: `linearizable`, unless the bucket's level is weak or local.
+    /// The port for Redis clients that names no level: `linearizable`, unless the bucket's level is below `quorum`.
     pub redis: u16,
     /// The port for Redis clients, at `one`.
     pub redis_one: u16,

@@ -43,14 +43,14 @@ pub struct Listener {
     /// Host and port. Port 0 lets the system choose.
     pub address: Address,
     /// The level of requests that name no level. If absent, the level of the request's bucket applies, but Redis
-    /// commands are linearizable unless that level is weak or local.
+    /// commands are linearizable unless that level is below `quorum`.
     pub level: Option<ScopedLevel>,
 }
 
 impl Redis {
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
         let mut table = decoder.table("redis", "[redis]", subtable);
-        let listeners = listeners(&mut table, "linearizable, or that of a weak or local bucket");
+        let listeners = listeners(&mut table, "linearizable, or that of a bucket below quorum");
         let further = (1..DATABASES).map(|db| format!("redis-{db}").parse().expect("it is a name"));
         let buckets =
             table.key("buckets").or(Vec::from_iter([BucketName::default_bucket()].into_iter().chain(further)));

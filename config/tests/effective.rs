@@ -110,7 +110,7 @@ fn every_line_says_who_decided_it() {
 
     [redis]
     # address is not set: not served         # default
-    # level is not set: linearizable, or that of a weak or local bucket  # default
+    # level is not set: linearizable, or that of a bucket below quorum  # default
     # listeners is not set: no further ones  # default
     buckets = ["default", "redis-1", .., "redis-15"]  # default
     # redeliver is not set: no lists         # default

@@ -118,7 +118,7 @@ async fn a_write_sent_again_by_its_name_is_found_and_never_overwrites_what_repla
 async fn updates_of_a_typed_bucket_at_the_same_time_lose_nothing() {
     let cluster = TestCluster::start(spec(3)).await;
     let kv = cluster.client().await;
-    let carts = kv.default_bucket().json::<BTreeSet<u32>>().resolve_with(|a, b| &a | &b);
+    let carts = kv.default_bucket().level(Level::Quorum).json::<BTreeSet<u32>>().resolve_with(|a, b| &a | &b);
     let mut updates = JoinSet::new();
     for item in 0..12 {
         let carts = carts.clone();

@@ -19,7 +19,7 @@ const VALUE_BYTES_MAX = 1 << 20;
 const LEVEL_KNOWN_MS = 10_000;
 
 /** Levels that are neither weak nor local. */
-const STRICT_LEVELS = /^(quorum|each_quorum|all|linearizable)$/;
+const STRICT_LEVELS = /^(quorum|each_quorum|all|linearizable|within:.*)$/;
 
 /** For each client and bucket: the level of an `update` that names none, and until when that counts. */
 const updateLevels = new WeakMap<Retries, Map<string, { level?: Level; until: number }>>();

@@ -273,11 +273,10 @@ async fn what_does_not_go_together_is_refused_before_anything_is_sent() {
 
 /// Updates used to give up after eight tries: 11 of 20 that began at the same time failed.
 #[tokio::test]
-async fn many_updates_of_one_key_at_linearizable_come_to_their_turn_and_lose_nothing() {
+async fn many_updates_of_one_key_that_name_no_level_come_to_their_turn_and_lose_nothing() {
     let mut cluster = Cluster::start(3).await;
     let (one, other) = (cluster.client().await, cluster.client().await);
-    let counts =
-        [one, other].map(|client| client.default_bucket().level(Level::Linearizable).deadline(PATIENCE).json::<u32>());
+    let counts = [one, other].map(|client| client.default_bucket().deadline(PATIENCE).json::<u32>());
     let update = |counts: &JsonBucket<u32>| {
         tokio::spawn({
             let counts = counts.clone();

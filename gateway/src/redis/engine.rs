@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_client::{BucketProperties, Client, Level, NodeId, Reason, ScopedLevel, Sibling};
+use quorate_client::{BucketProperties, Client, Level, NodeId, Reason, Scope, ScopedLevel, Sibling};
 use quorate_protocol::admission::users::{Principal, Right};
 use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_protocol::{BucketId, BucketName, ProtocolVersion};
@@ -148,12 +148,13 @@ impl Gateway {
     }
 
     /// The level of commands in database `db` if neither connection nor listener names one: `linearizable`. `None`
-    /// leaves the level to a bucket that is weak or local, and to any bucket until the upgrade is finalised.
+    /// leaves the level to a bucket that names a weaker one than `quorum`, and to any bucket until the upgrade is
+    /// finalised.
     pub(crate) fn default_level(&self, db: usize) -> Option<ScopedLevel> {
         let layout = self.node.layout();
         let of_bucket = layout.regions().level(layout.buckets().get(&self.bucket_ids[db])?);
-        let is_linearizable = layout.version().has_linearizable_defaults() && !of_bucket.is_weak_or_local();
-        is_linearizable.then_some(Level::Linearizable.into())
+        let is_weaker = of_bucket.is_weak_or_local() || matches!(of_bucket.scope(), Scope::Within(_));
+        (layout.version().has_linearizable_defaults() && !is_weaker).then_some(Level::Linearizable.into())
     }
 
     /// Reserves memory for cells and replies during their write. A command of a few bytes can make a large value.

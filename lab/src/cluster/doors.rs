@@ -12,7 +12,7 @@ const HEADING: &str = "\n[redis]\n";
 /// The ports of one node's doors, on loopback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Doors {
-    /// The port for Redis clients that names no level: `linearizable`, unless the bucket's level is weak or local.
+    /// The port for Redis clients that names no level: `linearizable`, unless the bucket's level is below `quorum`.
     pub redis: u16,
     /// The port for Redis clients, at `one`.
     pub redis_one: u16,

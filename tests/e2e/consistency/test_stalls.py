@@ -14,7 +14,7 @@ def test_forwarded_writes_and_transactions_leave_a_paused_node(tmp_path):
             shop.start(node, "--init", "--set=peer.heartbeat_timeout=5m")
         shop.until_ready()
         shop.processes[2].send_signal(signal.SIGSTOP)
-        with contextlib.closing(shop.redis()) as redis:
+        with contextlib.closing(shop.redis().at("quorum")) as redis:
             for number in range(100):
                 assert redis("SET", f"k{number}", number) == "OK"
                 assert redis("GET", f"k{number}") == str(number)

@@ -99,7 +99,7 @@ def test_every_kind_of_expiry_is_an_event_while_a_node_is_down(fed):
     put(fed, 1, "fenced", "v", ttl="3s", fence="0.0.0.0.1")
     put(fed, 1, "siblings", "stays")
     fed.cli("put", "siblings", "goes", "--concurrent", "--ttl", "3s")
-    with contextlib.closing(fed.connect()) as redis:
+    with contextlib.closing(fed.connect(level="quorum")) as redis:
         assert [redis("HSET", "hash", "a", "b"), redis("INCR", "count")] == [1, 1]
         assert [redis("EXPIRE", key, 3) for key in ("hash", "count")] == [1, 1]
     consumer.drain()
@@ -169,7 +169,7 @@ def test_a_put_that_is_retried_after_a_crash_of_all_replicas_replaces_the_old_va
 
 
 def test_a_large_hash_can_be_read_throughout_a_rolling_restart(tmp_path):
-    with Nodes(tmp_path, tls=False) as nodes, contextlib.closing(nodes.redis(node=2)) as redis:
+    with Nodes(tmp_path, tls=False) as nodes, contextlib.closing(nodes.redis(node=2).at("quorum")) as redis:
         nodes.stop(3)
         for first in range(0, 60_000, 1_000):
             words = (it for name in range(first, first + 1_000) for it in (name, "v" * 50))

@@ -41,7 +41,7 @@ def lasts_an_hour(nodes, key):
 
 
 def test_redis(nodes):
-    redis = nodes.redis()
+    redis = nodes.redis().at("quorum")
     answers = {
         "SET a 1": "OK",
         "INCR a": 2,

@@ -123,10 +123,10 @@ def test_an_outline_is_not_shown_as_data(cluster):
     assert (read.headers["Content-Type"], read.json()["entries"]) == ("application/vnd.quorate.outline+json", 300)
 
 
-@pytest.mark.parametrize(("door", "level"), [("redis", "quorum"), ("redis_linearizable", "linearizable")])
-def test_a_watch_tells_each_change_of_a_large_collection(cluster, door, level):
+@pytest.mark.parametrize("level", ["quorum", "linearizable"])
+def test_a_watch_tells_each_change_of_a_large_collection(cluster, level):
     fill(cluster, level)
-    redis, url = cluster.connect(door), f"{cluster.url()}/v1/watch?key={level}&level={level}"
+    redis, url = cluster.connect(level=level), f"{cluster.url()}/v1/watch?key={level}&level={level}"
     with requests.get(url, stream=True, timeout=PATIENCE) as events:
         items = (json.loads(line[5:]) for line in events.iter_lines(chunk_size=1) if b"siblings" in line)
         outlines = (json.loads(item["siblings"][0]["value"]) for item in items)

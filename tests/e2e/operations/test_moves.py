@@ -71,7 +71,7 @@ def test_nodes_join_a_larger_cluster_while_clients_write(tmp_path):
 
 
 def test_dbsize_reads_all_keys_only_of_a_small_bucket(tmp_path):
-    with few_partitions(tmp_path) as nodes, contextlib.closing(nodes.redis()) as redis:
+    with few_partitions(tmp_path) as nodes, contextlib.closing(nodes.redis().at("quorum")) as redis:
         # The bucket then stores its keys under another id.
         nodes.run("bucket", "clear", "default", "--yes")
         load(nodes, range(700))
@@ -83,7 +83,7 @@ def test_dbsize_reads_all_keys_only_of_a_small_bucket(tmp_path):
 
 
 def test_dbsize_is_exact_after_most_keys_have_expired(tmp_path):
-    with few_partitions(tmp_path) as nodes, contextlib.closing(nodes.redis()) as redis:
+    with few_partitions(tmp_path) as nodes, contextlib.closing(nodes.redis().at("quorum")) as redis:
         for key in range(10_100):
             assert redis("SET", f"short:{key}", "1", "PX", "2000") == "OK"
         load(nodes, range(7))

@@ -58,14 +58,16 @@ def test_the_level_comes_from_the_command_the_connection_or_the_listener(cluster
             assert redis("QUORATE", "LEVEL") == level
 
 
-def test_with_no_level_named_only_a_weak_bucket_is_not_linearizable():
+def test_with_no_level_named_only_a_bucket_below_quorum_is_not_linearizable():
     """One connection stays open, and follows the level of its bucket."""
     with demo("--nodes", "1") as cluster:
         redis = cluster.connect().resp3()
-        for of_bucket, level in ("one", "one"), ("all", "linearizable"), ("r1w1", "r1w1"), ("quorum", "linearizable"):
-            cluster.cli("bucket", "set", "default", "--level", of_bucket)
+        weaker = ["one", "r1w1", "within:3s"]
+        for of_bucket in weaker[0], "all", weaker[1], "quorum", weaker[2]:
+            level = of_bucket if of_bucket in weaker else "linearizable"
+            cluster.cli("bucket", "set", "default", "--level", of_bucket, "--feed", "1h")
             eventually(lambda level=level: redis("QUORATE", "LEVEL") == level)
-            assert redis("QUORATE", "EXPLAIN", "a")["level"] == level
+            assert (redis("QUORATE", "SIBLINGS", "a")["token"] is None) == (of_bucket in weaker)
 
 
 def test_a_write_with_a_context_needs_no_level(cluster):

@@ -99,7 +99,7 @@ def test_a_transaction_removes_the_members_that_it_has_drawn(cluster):
 
 def test_a_key_that_is_written_all_the_time_can_be_expired_and_deleted(cluster):
     def write(node):
-        writer = cluster.connect(node=node)
+        writer = cluster.connect(node=node, level="quorum")
         while not done.is_set():
             writer("RPUSH", "busy", *["v" * 1_000] * 2)
 
@@ -108,7 +108,7 @@ def test_a_key_that_is_written_all_the_time_can_be_expired_and_deleted(cluster):
         assert not str(answer).startswith("-CONFLICT")
         return answer == 1
 
-    redis, done = cluster.connect(), threading.Event()
+    redis, done = cluster.connect(level="quorum"), threading.Event()
     with ThreadPoolExecutor() as pool:
         writers = [pool.submit(write, node) for node in (2, 3)]
         try:

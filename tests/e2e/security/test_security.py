@@ -342,7 +342,7 @@ def test_a_login_that_ends_is_over_everywhere(shop):
 
 def test_rates_hold(shop):
     login = shop.user("noisy", "write:default", options=["--operations-per-second", "10"])
-    redis, begun = shop.redis("noisy"), time.monotonic()
+    redis, begun = shop.redis("noisy").at("quorum"), time.monotonic()
     redis.send(b"".join(encode("SET", f"noise:{key}", "x") for key in range(200)))
     answers = [redis.read()[1] for _ in range(200)]
     assert 10 <= answers.count("OK") <= 12 + 10 * (time.monotonic() - begun)

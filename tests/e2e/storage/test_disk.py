@@ -56,7 +56,7 @@ def delete(redis, keys):
 
 
 def test_every_kind_of_delete_works_and_half_of_them_make_room(shop):
-    with contextlib.closing(shop.redis()) as redis:
+    with contextlib.closing(shop.redis().at("quorum")) as redis:
         assert (redis("HSET", "hash", "a", 1, "b", 2), redis("HINCRBY", "hash", "n", 1)) == (2, 1)
         assert redis("RPUSH", "list", "a", "b") == 2
         assert 0 < shop.metric("quorate_disk_room_bytes") < shop.metric("quorate_disk_size_bytes")
@@ -100,14 +100,14 @@ def test_a_key_that_the_full_replicas_have_refused_is_deleted(shop):
         assert put(shop, key, level).ok == (level == "one")
     # A linearizable delete sees a write at `one` only if its majority has n1.
     shop.kill(3)
-    with contextlib.closing(shop.redis()) as redis:
+    with contextlib.closing(shop.redis().at("quorum")) as redis:
         answers = [redis("DEL", *keys) for keys in ("a", "b", "cd")]
         assert all(isinstance(answer, int) for answer in answers), answers
         assert redis("MGET", *"abcd") == [None] * 4
 
 
 def test_a_collection_that_has_filled_the_disks_is_read_and_removed(shop):
-    with contextlib.closing(shop.redis()) as redis:
+    with contextlib.closing(shop.redis().at("quorum")) as redis:
         pushed = []
         while not full_nodes(shop):
             values = [os.urandom(2_000).hex() for _ in range(64)]

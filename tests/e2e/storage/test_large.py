@@ -71,7 +71,7 @@ def test_a_start_a_repair_and_a_purge_read_little(nodes):
 def test_the_node_with_a_stalled_disk_still_answers_at_every_level(nodes):
     restart(nodes, 1)
     nodes.run("sync")
-    with open(nodes.home / "delay-1", "w") as delay, closing(nodes.redis()) as redis:
+    with open(nodes.home / "delay-1", "w") as delay, closing(nodes.redis().at("quorum")) as redis:
         delay.truncate(3_600_000_000)
         try:
             for n in range(100, 160, 3):
@@ -103,7 +103,7 @@ def test_a_scrub_goes_on_after_a_kill(nodes):
 
 @pytest.mark.parametrize("level", ["quorum", "linearizable"])
 def test_the_head_of_a_range_behind_dead_keys_takes_few_pages(nodes, level):
-    with closing(nodes.redis()) as redis:
+    with closing(nodes.redis().at("quorum")) as redis:
         for n in range(200):
             assert redis("SET", f"{level}:{n}", "gone", "PX", 1) == "OK"
         assert redis("SET", f"{level}:last", "here") == "OK"
