@@ -109,13 +109,13 @@ fn every_line_says_who_decided_it() {
     replay_backoff_max = "30s"    # default
 
     [redis]
-    # address is not set: not served         # default
+    # address is not set: not served                                    # default
     # level is not set: linearizable, or that of a bucket below quorum  # default
-    # listeners is not set: no further ones  # default
+    # listeners is not set: no further ones                             # default
     buckets = ["default", "redis-1", .., "redis-15"]  # default
-    # redeliver is not set: no lists         # default
-    eventual_deletes = false                 # default
-    flush_needs_admin = false                # default
+    # redeliver is not set: no lists                                    # default
+    eventual_deletes = false                                            # default
+    flush_needs_admin = false                                           # default
 
     [http]
     # address is not set: not served         # default

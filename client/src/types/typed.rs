@@ -264,8 +264,8 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     /// since the read. So no concurrent update is lost. The key keeps its expiry, unless this handle has a
     /// [`ttl`](Self::ttl).
     ///
-    /// `change` gets `None` for an absent key. It runs again after each conflict, until the deadline: 10 seconds, unless
-    /// the caller has given one. One deadline covers all tries.
+    /// `change` gets `None` for an absent key. It runs again after each conflict, until the deadline: 10 seconds,
+    /// unless the caller has given one. One deadline covers all tries.
     ///
     /// If the handle names a level below `linearizable`, or the bucket's level is weak or local, the update writes with
     /// the context of its read, and concurrent updates leave siblings. `change` then runs again only if the write was

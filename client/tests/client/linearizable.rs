@@ -288,7 +288,7 @@ async fn many_updates_of_one_key_that_name_no_level_come_to_their_turn_and_lose_
         let updated = update.await.expect("no panic").unwrap_or_else(|error| panic!("{error}"));
         assert!(updated.written.token().is_some());
     }
-    let [counts, _] = counts;
+    let counts = cluster.client().await.default_bucket().level(Level::Linearizable).deadline(PATIENCE).json::<u32>();
     let read = counts.read("n").await.expect("answered");
     assert_eq!((read.value, read.siblings), (Some(40), 1));
     let expected = counts.expect_value(&40).expect("a number");

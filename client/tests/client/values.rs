@@ -91,7 +91,7 @@ async fn an_update_reads_again_when_the_key_had_too_many_siblings_and_stops_when
 async fn siblings_without_a_resolver_and_values_of_another_type_are_typed_errors() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
-    let numbers = client.default_bucket().json::<u32>();
+    let numbers = client.default_bucket().level(Level::Quorum).json::<u32>();
     client.put("text", "\"three\"").await.expect("answered");
     let error = numbers.get("text").await.expect_err("no number");
     assert!(matches!(error, TypedError::Decode { .. }), "{error}");

@@ -120,8 +120,8 @@ fn the_same_pipelines_at_quorum_are_not() {
     assert!((0..8).any(|seed| verdict(seed).is_err_and(|why| why != model::UNDECIDED)));
 }
 
-/// A pipeline was one plain transaction. If one of its keys had just lost its majority, all its commands failed, and all
-/// its keys stayed held while the cut lasted.
+/// A pipeline was one plain transaction. If one of its keys had just lost its majority, all its commands failed, and
+/// all its keys stayed held while the cut lasted.
 #[test]
 fn a_key_without_a_majority_neither_fails_nor_holds_the_other_keys_of_its_pipeline() {
     let (ok, new) = (Outcome::Answered(Value::Bytes("OK".into())), Outcome::Answered(Value::Bytes("new".into())));

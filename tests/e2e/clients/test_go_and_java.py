@@ -23,7 +23,6 @@ GOPATH = os.environ.get("GOPATH", "") + ":/usr/share/gocode"
 FOR_GO_REDIS_5 = {
     '"github.com/redis/go-redis/v9"': '"gopkg.in/redis.v5"',
     "(ctx, ": "(",
-    "*redis.Conn": "*redis.Client",
     "MaxRetries:  -1": "MaxRetries: 0",
     "TxPipelined": "Pipelined",
     "redis.Pipeliner": "*redis.Pipeline",

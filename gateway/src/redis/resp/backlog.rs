@@ -44,7 +44,8 @@ impl Backlog {
         if self.has_ended || self.is_full() {
             return Poll::Pending;
         }
-        let begun = self.chunks.pop_back_if(|chunk| chunk.len() < CHUNK_BYTES);
+        let has_room = self.chunks.back().is_some_and(|chunk| chunk.len() < CHUNK_BYTES);
+        let begun = if has_room { self.chunks.pop_back() } else { None };
         let mut chunk = begun.unwrap_or_else(|| BytesMut::with_capacity(CHUNK_BYTES));
         let read = pin!(from.read_buf(&mut chunk)).poll(cx);
         self.chunks.extend((!chunk.is_empty()).then_some(chunk));

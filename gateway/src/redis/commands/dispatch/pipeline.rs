@@ -200,8 +200,8 @@ impl Sharing {
 }
 
 impl Caller {
-    /// Runs the commands of a batch that lie in the window and have no answer yet. Large answers end the run early. In a
-    /// window of one command, that command always gets its answer.
+    /// Runs the commands of a batch that lie in the window and have no answer yet. Large answers end the run early. In
+    /// a window of one command, that command always gets its answer.
     pub(crate) async fn run_batch(self: &Arc<Self>, batch: &mut [Piped], window: Window) {
         batch[0].is_next = true;
         let (is_linearizable, folds) = (self.is_linearizable(), !self.has_quota());
