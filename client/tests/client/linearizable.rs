@@ -276,7 +276,7 @@ async fn what_does_not_go_together_is_refused_before_anything_is_sent() {
 async fn many_updates_of_one_key_that_name_no_level_come_to_their_turn_and_lose_nothing() {
     let mut cluster = Cluster::start(3).await;
     let (one, other) = (cluster.client().await, cluster.client().await);
-    let counts = [one, other].map(|client| client.default_bucket().deadline(PATIENCE).json::<u32>());
+    let counts = [&one, &other].map(|client| client.default_bucket().deadline(PATIENCE).json::<u32>());
     let update = |counts: &JsonBucket<u32>| {
         tokio::spawn({
             let counts = counts.clone();
@@ -288,7 +288,7 @@ async fn many_updates_of_one_key_that_name_no_level_come_to_their_turn_and_lose_
         let updated = update.await.expect("no panic").unwrap_or_else(|error| panic!("{error}"));
         assert!(updated.written.token().is_some());
     }
-    let counts = cluster.client().await.default_bucket().level(Level::Linearizable).deadline(PATIENCE).json::<u32>();
+    let counts = one.default_bucket().level(Level::Linearizable).deadline(PATIENCE).json::<u32>();
     let read = counts.read("n").await.expect("answered");
     assert_eq!((read.value, read.siblings), (Some(40), 1));
     let expected = counts.expect_value(&40).expect("a number");
