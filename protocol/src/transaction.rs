@@ -4,4 +4,5 @@ pub mod bulk;
 pub mod key_names;
 pub mod listing;
 pub mod log;
+pub mod receipt;
 pub mod votes;

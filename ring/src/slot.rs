@@ -37,6 +37,14 @@ impl Slot {
     pub fn number(self) -> u16 {
         self.0
     }
+
+    /// Returns two bytes that put a key into this slot, if they are the key's tag.
+    pub fn tag(self) -> [u8; 2] {
+        // The CRC of two bytes shifts them 16 times, and each shift can be undone. Four CRCs give each slot.
+        let unshift = |crc: u16, _| if crc & 1 == 0 { crc >> 1 } else { (crc ^ 0x1021) >> 1 | 0x8000 };
+        let mut tags = (self.0..=u16::MAX).step_by(SLOTS.into()).map(|crc| (0..16).fold(crc, unshift).to_be_bytes());
+        tags.find(|tag| !tag.contains(&b'}')).expect("each slot has a tag without a closing brace")
+    }
 }
 
 impl fmt::Display for Slot {
@@ -114,6 +122,13 @@ mod tests {
         assert_eq!(slot_of(b"bar").number(), 5061);
         assert_eq!(slot_of(b"hello").number(), 866);
         assert_eq!(slot_of(b"").number(), 0);
+    }
+
+    #[test]
+    fn every_slot_has_a_tag() {
+        for slot in (0..SLOTS).map(Slot) {
+            assert_eq!(slot_of(&[&b"a{"[..], &slot.tag(), b"}b"].concat()), slot);
+        }
     }
 
     #[test]

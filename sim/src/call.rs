@@ -296,6 +296,7 @@ impl fmt::Display for Doing<'_> {
                 match expect {
                     Expect::Token(token) => write!(f, "cas {token}")?,
                     Expect::Absent => f.write_str("cas absent")?,
+                    Expect::Unapplied { op, .. } => write!(f, "cas without {op}")?,
                     Expect::Value(value) => write!(f, "cas {}", value.escape_ascii())?,
                 }
                 match body {

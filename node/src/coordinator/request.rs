@@ -268,7 +268,7 @@ impl<'a> WritePolicy<'a> {
     /// The bucket does not allow this kind of write, or the time to live is invalid.
     pub fn admit(self, mut part: Part, ttl_ms: Option<u64>, now_ms: u64) -> Result<Part, Reason> {
         if part.update.as_ref().and_then(Update::body).is_some() {
-            self.check_blind(part.expect.is_none())?;
+            self.check_blind(part.expect.as_ref().and_then(paxos::Expect::of_values).is_none())?;
         }
         if let Some(ttl_ms) = ttl_ms {
             let at_ms = expiry_ms(ttl_ms, now_ms)?;

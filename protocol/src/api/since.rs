@@ -8,7 +8,7 @@ use crate::api::collection::{Command, Kind};
 use crate::api::failure::{Excess, Reason};
 use crate::api::validate::fit_one_value;
 use crate::limits::{V18_TRANSACTION_KEYS_MAX, V18_TRANSACTION_NAMES_BYTES_MAX};
-use crate::paxos::{Change, Function};
+use crate::paxos::{Change, Expect, Function};
 use crate::replica::Refusal;
 use crate::transaction::votes::{KeyName, Part, Update};
 
@@ -25,6 +25,9 @@ pub fn check_change(version: ProtocolVersion, change: &Change) -> Result<(), Rea
     {
         return Err(TOO_OLD);
     }
+    if let Change::Cas { expect, .. } = change.without_fence() {
+        check_expect(version, expect)?;
+    }
     check_commands(version, change.commands())
 }
 
@@ -35,6 +38,10 @@ pub fn check_change(version: ProtocolVersion, change: &Change) -> Result<(), Rea
 pub fn check_ttl(version: ProtocolVersion, part: &Part, ttl_ms: Option<u64>) -> Result<(), Reason> {
     let is_function = part.update.as_ref().and_then(Update::function).is_some();
     if !version.has_fences_and_expiring_functions() && ttl_ms.is_some() && is_function { Err(TOO_OLD) } else { Ok(()) }
+}
+
+fn check_expect(version: ProtocolVersion, expect: &Expect) -> Result<(), Reason> {
+    if matches!(expect, Expect::Unapplied { .. }) && !version.has_receipts() { Err(TOO_OLD) } else { Ok(()) }
 }
 
 fn needs_21(function: &Function) -> bool {
@@ -55,6 +62,7 @@ pub fn check_transaction<'a>(
     {
         return Err(TOO_OLD);
     }
+    parts.clone().filter_map(|part| part.expect.as_ref()).try_for_each(|expect| check_expect(version, expect))?;
     if version.has_large_transactions() {
         return Ok(());
     }

@@ -20,7 +20,8 @@
 //!   clients make issue times strictly increasing within a slot: clocks can only cause refusals, never a second
 //!   application. A refused operation that was not applied gets a new id.
 //! - An operation that its caller has [named](crate::client::idempotency) goes only beyond [`NAMED_KEPT`] such entries.
-//!   Its repeat has a new issue time, so the horizon does not refuse it.
+//!   Its repeat has a new issue time, so the horizon does not refuse it. Clients name operations only in a cluster that
+//!   has no [receipts](crate::transaction::receipt) yet.
 //! - A finished transaction goes in the same way, as soon as there are more than [`TRANSACTIONS_KEPT`].
 //! - If [`SLOTS_MAX`] are left, further operations are refused as overload.
 //!

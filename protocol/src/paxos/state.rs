@@ -32,10 +32,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::ballot::Ballot;
-use super::dedup::{DedupTable, Recorded};
+use super::dedup::{DedupTable, Lookup, Recorded};
 use crate::api::collection::{Command, Kind, Outline};
 use crate::bounded::at_most;
 use crate::defect::Defect;
@@ -73,6 +73,44 @@ pub enum Expect {
     Absent,
     /// Exactly one value is live, and it equals these bytes.
     Value(Bytes),
+    /// The key does not remember that it has applied an operation. So a write with a receipt recognises a first try
+    /// that had no receipt. Since version 22.
+    Unapplied {
+        /// The operation.
+        op: OpId,
+        /// What must hold besides. This inner expectation names no operation.
+        #[serde(deserialize_with = "of_values")]
+        and: Option<Box<Expect>>,
+    },
+}
+
+/// Decodes an expectation that names no operation. Nested a million times, it would overflow the decoder's stack.
+fn of_values<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<Expect>>, D::Error> {
+    #[derive(Deserialize)]
+    enum OfValues {
+        Token(Token),
+        Absent,
+        Value(Bytes),
+    }
+    Ok(Option::deserialize(deserializer)?.map(|expect| match expect {
+        OfValues::Token(token) => Box::new(Expect::Token(token)),
+        OfValues::Absent => Box::new(Expect::Absent),
+        OfValues::Value(value) => Box::new(Expect::Value(value)),
+    }))
+}
+
+impl Expect {
+    /// Returns what is expected of the key's values or version, if anything.
+    #[must_use]
+    pub fn of_values(&self) -> Option<&Self> {
+        if let Self::Unapplied { and, .. } = self { and.as_deref() } else { Some(self) }
+    }
+
+    /// Returns the value that the expectation carries.
+    #[must_use]
+    pub fn value(&self) -> Option<&Bytes> {
+        if let Self::Value(value) = self.of_values()? { Some(value) } else { None }
+    }
 }
 
 /// A read-modify-write that every node knows and computes alike.
@@ -173,9 +211,9 @@ impl Change {
             }
             _ => (None, None, None),
         };
-        let expected = if let Some(Expect::Value(value)) = expect { Some(value) } else { None };
         let piece = if let Self::Piece { commands, .. } = self { &commands[..] } else { &[] };
-        expected
+        expect
+            .and_then(Expect::value)
             .into_iter()
             .chain(body.and_then(Body::value))
             .chain(piece.iter().flat_map(Command::values))
@@ -446,6 +484,10 @@ impl PaxosState {
             // Before the first change there is no version to know: a register may have begun meanwhile, to remember a
             // failure.
             Expect::Token(token) => *token == self.token() || (*token == Token::default() && self.seq == 0),
+            Expect::Unapplied { op, and } => {
+                !matches!(self.once.look(op), Lookup::Known(Recorded::Applied { .. }))
+                    && and.as_ref().is_none_or(|expect| self.meets(expect, pager))
+            }
             Expect::Absent => self.values().next().is_none(),
             Expect::Value(value) => {
                 let mut values = self.whole_values(pager).into_iter();

@@ -154,8 +154,7 @@ impl Part {
 
     /// Returns the values that the part carries.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
-        let expected = if let Some(Expect::Value(value)) = &self.expect { Some(value) } else { None };
-        expected.into_iter().chain(self.update.iter().flat_map(Update::values))
+        self.expect.iter().filter_map(Expect::value).chain(self.update.iter().flat_map(Update::values))
     }
 }
 

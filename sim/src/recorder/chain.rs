@@ -28,6 +28,7 @@ impl Recorder {
                     self.by_version.insert(index);
                 }
                 let expect = match expect {
+                    Expect::Unapplied { .. } => unreachable!("only a transaction expects that"),
                     Expect::Absent => Seen::Absent,
                     Expect::Value(value) => Seen::One(self.value(value)),
                     Expect::Token(_) => Seen::of(expected.iter().map(|value| self.value(value)).collect()),
