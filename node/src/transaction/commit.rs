@@ -15,6 +15,7 @@
 //!   locks no key any more. So send an abort to the others. The client gets only an outcome that some key remembers.
 //! - *Upon all keys having the outcome*: announce that it is finished. The keys may then drop its votes.
 //! - *Upon a key whose bucket is being cleared, or was*: its vote may be lost, so an [`Arbiter`] records the outcome.
+//! - *Upon a receipt that awaits an answer*: ask the written key first, and the receipt only after its yes.
 //! - *A read-only transaction* is optimistic: it reads all keys, and then reads them again. If none has changed, that
 //!   is a snapshot. It locks them only after [`OPTIMISTIC_READS_MAX`] reads.
 
@@ -31,6 +32,7 @@ use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::operation::{Decision, Done};
 use quorate_protocol::paxos::{Change, Expect, PaxosState, Token};
 use quorate_protocol::replica::Refusal;
+use quorate_protocol::transaction::receipt::Awaiting;
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
 use quorate_protocol::{Attempt, Defect, OpId, Options, Siblings};
 use serde::{Deserialize, Serialize};
@@ -205,6 +207,26 @@ impl Tally {
         tally
     }
 
+    /// Collects the votes. A receipt that awaits the answer of the other key votes after that key's yes.
+    async fn of_votes(
+        registers: &impl Registers,
+        Commit { transaction, parts, .. }: &Commit,
+        keys: &[KeyName],
+    ) -> Self {
+        let vote = |part| Change::Vote(Arc::clone(transaction), part);
+        let Some(receipt) = Awaiting::among(keys, parts) else {
+            return Self::of(registers, transaction.id, keys, |index| vote(parts[index].clone())).await;
+        };
+        let ask = |index: usize, part| Box::pin(registers.change(&keys[index], Some(transaction.id), vote(part)));
+        let (mut tally, written) = (Self(vec![None, None]), 1 - receipt.index);
+        let response = ask(written, parts[written].clone()).await;
+        if let Some(KeyAnswer { token, result, .. }) = response.clone().ok().and_then(KeyResponse::answer) {
+            tally.0[receipt.index] = Some(ask(receipt.index, receipt.answered(token, result)).await);
+        }
+        tally.0[written] = Some(response);
+        tally
+    }
+
     /// Asks the transaction's [`Arbiter`], if there is one, to record the outcome. If the arbiter disagrees with the
     /// votes, its response alone counts.
     async fn arbitrated(self, registers: &impl Registers, id: OpId, keys: &[KeyName]) -> Self {
@@ -352,8 +374,7 @@ pub async fn commit(registers: &impl Registers, commit: &Commit) -> (Result<Reso
             return (Err(Failure { outcome: Outcome::NotApplied, ..failure }), Rest::NOTHING);
         }
     }
-    let vote = |index: usize| Change::Vote(Arc::clone(transaction), parts[index].clone());
-    let tally = Tally::of(registers, transaction.id, &keys, vote).await;
+    let tally = Tally::of_votes(registers, commit, &keys).await;
     if tally.has(|decision| matches!(decision, Decision::Voted { to, .. } if to.keys != transaction.keys)) {
         return (Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::OtherKeys) }), Rest::NOTHING);
     }
