@@ -26,6 +26,12 @@ const VERSION: u8 = 1;
 const PARTIAL: u8 = 0xff;
 const TAG_BYTES: usize = 16;
 const HEADER_BYTES: usize = 1 + TAG_BYTES;
+/// A tag of zeros, and the two empty lists of a context.
+const EMPTY: [u8; HEADER_BYTES + 2] = {
+    let mut bytes = [0; HEADER_BYTES + 2];
+    bytes[0] = VERSION;
+    bytes
+};
 const KEY_DOMAIN: &str = "quorate 2026 context seal";
 
 /// A context as a client holds it: opaque bytes, which are obtained from answers only.
@@ -38,6 +44,13 @@ impl SealedContext {
     #[must_use]
     pub fn from_bytes(bytes: bytes::Bytes) -> Self {
         Self(bytes)
+    }
+
+    /// Returns the context that has seen nothing. It replaces nothing, so it needs no seal, and fits every key. Nodes
+    /// take it from version 22 on.
+    #[must_use]
+    pub fn empty() -> Self {
+        Self(bytes::Bytes::from_static(&EMPTY))
     }
 
     /// The bytes, to be kept or sent as they are.
