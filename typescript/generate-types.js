@@ -10,7 +10,7 @@ const { components } = /** @type {{ components: { schemas: Record<string, Schema
 /** Grows by each schema that these refer to. */
 const wanted = new Set([
   ...["Answered", "Applied", "FeedPage", "Item", "NewClient", "Problem", "Transaction", "Words"],
-  ...["Entries", "LogPage", "Outcomes", "Page", "Previewed", "Settled", "Unsettled"],
+  ...["Entries", "LogPage", "Outcomes", "Page", "Previewed", "ReceiptKey", "Settled", "Unsettled"],
 ]);
 
 /** @type {(schema: Schema, indent: string) => string} */

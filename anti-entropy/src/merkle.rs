@@ -25,6 +25,7 @@ use std::ops::RangeInclusive;
 use quorate_protocol::admission::quota::Usage;
 use quorate_protocol::encoding::encode;
 use quorate_protocol::replica::key::StoredPart;
+use quorate_protocol::transaction::receipt;
 use quorate_protocol::{Actor, BucketId, Context, Defect, Dot, KeyRecord, Options, Version};
 use quorate_ring::PartitionId;
 use serde::{Deserialize, Serialize};
@@ -185,7 +186,7 @@ pub struct KeyCounts {
     pub expiring: u64,
     /// The number of keys whose record has a state that is not known to be chosen.
     pub undecided: u64,
-    /// The number of keys with a value.
+    /// The number of keys with a value, without receipts.
     pub live: u64,
     /// The bytes of the live keys and of their values, plus the entries that were popped from any key and are kept for
     /// a retry.
@@ -207,8 +208,11 @@ impl KeyCounts {
         let bytes = values.chain(collection).reduce(usize::saturating_add);
         let results = record.paxos.accepted.iter().flat_map(|accepted| accepted.state.once.results());
         let popped: usize = results.map(|result| result.len()).filter(|bytes| *bytes > SHORT_RESULT_BYTES).sum();
+        // A receipt is no key of the user. Only a long result in it counts, like one in the deduplication table.
+        let is_receipt = receipt::is_receipt(key);
+        let bytes = bytes.filter(|bytes| !is_receipt || *bytes > receipt::GIVEN_BYTES_MAX);
         Self {
-            live: u64::from(versions.has_value()),
+            live: u64::from(versions.has_value() && !is_receipt),
             live_bytes: (bytes.map_or(0, |bytes| key.len() + bytes) + popped) as u64,
             deleted: u64::from(record.is_deleted()),
             expiring: u64::from(record.eventual.expires_ms().is_some()),

@@ -168,6 +168,15 @@ impl Bucket {
         self
     }
 
+    /// For gateways: gives the one write through this handle an idempotency key, by the owner of its receipt. The
+    /// write's operation id must be the one that the idempotency key names in a cluster without receipts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_receipt(mut self, owner: quorate_protocol::ClientId) -> Self {
+        self.settings.receipt_owner = Some(Arc::new(owner));
+        self
+    }
+
     /// For gateways: makes writes linearizable as an idempotency key does, so that a level such as `all` still holds.
     #[doc(hidden)]
     #[must_use]

@@ -103,6 +103,8 @@ pub(crate) struct Inner {
     pub(crate) settling: Session,
     /// A reply has shown that the cluster announces blind writes.
     pub(crate) announces: AtomicBool,
+    /// A node has said that the cluster has receipts.
+    pub(crate) has_receipts: AtomicBool,
     /// Makes tasks take turns to update one key at `linearizable`. This session only orders tasks, and records nothing
     /// that they see.
     pub(crate) updates: Session,
@@ -152,6 +154,7 @@ impl Client {
             unknown_writes: Mutex::new(UnknownWrites::new(options.options)),
             settling: Session::new(),
             announces: AtomicBool::new(false),
+            has_receipts: AtomicBool::new(false),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
         };
         Self { inner: Arc::new(inner), default_bucket: Arc::from(DEFAULT_BUCKET), settings }

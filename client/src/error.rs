@@ -329,6 +329,12 @@ pub enum Error {
         /// The option, in words.
         option: &'static str,
     },
+    /// An earlier write with the same idempotency key had other content. This write was not applied.
+    #[error("{operation}: its idempotency key was used for a write with other content. not applied")]
+    IdempotencyKeyReused {
+        /// The operation that failed.
+        operation: Box<Operation>,
+    },
     /// A value cannot be encoded as JSON, or what a transaction has read is not JSON of the expected type.
     #[error("{operation}: the value and its type do not fit as JSON: {problem}{}", Conclusion::unsent(operation))]
     Json {
@@ -379,6 +385,7 @@ impl Error {
             | Self::NeedsUpgrade { operation }
             | Self::TransactionEnded { operation }
             | Self::Unsupported { operation, .. }
+            | Self::IdempotencyKeyReused { operation }
             | Self::Json { operation, .. }
             | Self::Unreadable { operation, .. }
             | Self::VersionGone { operation }
@@ -392,6 +399,7 @@ impl Error {
         match self {
             Self::Failed { outcome, .. } | Self::TimedOut { outcome, .. } | Self::Lost { outcome, .. } => *outcome,
             Self::Unreadable { .. } => Outcome::Unknown,
+            Self::IdempotencyKeyReused { .. } => Outcome::NotApplied,
             Self::Invalid { .. }
             | Self::Unreachable { .. }
             | Self::SessionFull { .. }
@@ -437,6 +445,7 @@ impl Error {
             | Self::TransactionEnded { .. }
             | Self::Unsupported { .. }
             | Self::Json { .. }
+            | Self::IdempotencyKeyReused { .. }
             | Self::Unreadable { .. }
             | Self::UnknownNode { .. } => false,
         }
@@ -493,6 +502,7 @@ impl Error {
             (Some(Reason::NotDeleted), _) => {
                 Some("read the key; if it is still to be deleted, ask for that as a new operation")
             }
+            _ if matches!(self, Self::IdempotencyKeyReused { .. }) => Some("give each write its own idempotency key"),
             _ if self.may_apply_twice() => {
                 Some("read the key to see what became of it: sent again, it may be applied twice")
             }
@@ -518,6 +528,26 @@ impl Error {
             Self::Unreachable { nodes, .. } => Self::Unreachable { operation, nodes },
             Self::Lost { asked, .. } => Self::Lost { operation, asked, outcome },
             _ => Self::Lost { operation, asked: Vec::new(), outcome },
+        }
+    }
+
+    /// Turns the failure of one step of an operation into the failure of that operation.
+    pub(crate) fn as_step_of(self, operation: Box<Operation>) -> Self {
+        let outcome = Outcome::NotApplied;
+        match self {
+            Self::Invalid { reason, .. } => Self::Invalid { operation, reason },
+            Self::Unsupported { option, .. } => Self::Unsupported { operation, option },
+            Self::NeedsUpgrade { .. } => Self::NeedsUpgrade { operation },
+            Self::SessionFull { .. } => Self::SessionFull { operation },
+            Self::TooManyWrites { source, .. } => Self::TooManyWrites { operation, source },
+            _ if operation.was_sent_before || self.outcome() == Outcome::Unknown => {
+                self.into_unknown_outcome_of(operation)
+            }
+            Self::Failed { coordinator, failure, .. } => Self::Failed { operation, coordinator, failure, outcome },
+            Self::TimedOut { asked, micros, .. } => Self::TimedOut { operation, asked, micros, outcome },
+            Self::Unreachable { nodes, .. } => Self::Unreachable { operation, nodes },
+            Self::Lost { asked, .. } => Self::Lost { operation, asked, outcome },
+            other => other,
         }
     }
 

@@ -19,7 +19,7 @@ use quorate_protocol::client::idempotency;
 use quorate_protocol::client::retry::Nature;
 use quorate_protocol::membership::layout::Regions;
 use quorate_protocol::transaction::votes::KeyName;
-use quorate_protocol::{Access, Attempt, BucketProperties, Level, OpId, Scope, ScopedLevel, SealedContext};
+use quorate_protocol::{Access, Attempt, BucketProperties, ClientId, Level, OpId, Scope, ScopedLevel, SealedContext};
 use quorate_ring::{NodeId, PartitionId};
 use tokio::time::timeout_at;
 
@@ -36,6 +36,7 @@ use crate::operation::driver::{Driven, Ended, Request, drive};
 use crate::operation::ids::Issued;
 use crate::session::{Full, Session, Turn, barrier};
 use crate::transaction::drafts::Drafts;
+use crate::transaction::receipt::Named;
 
 /// The bucket that every cluster has.
 pub(crate) const DEFAULT_BUCKET: &str = "default";
@@ -50,7 +51,7 @@ pub(crate) struct Settings {
     is_scope_of_level: bool,
     /// The level that was set before an option made the write linearizable, if that level needs more than consensus
     /// gives.
-    raised_from: Option<ScopedLevel>,
+    pub(crate) raised_from: Option<ScopedLevel>,
     pub(crate) deadline: Limit,
     pub(crate) session: Option<Session>,
     /// The only node that is asked, if one was named.
@@ -59,6 +60,8 @@ pub(crate) struct Settings {
     pub(crate) fence: Option<Token>,
     /// An id that the caller has made for its one write, and has never sent.
     pub(crate) new_op: Option<Arc<OpId>>,
+    /// The owner of the receipt of the caller's one write. The write's operation id is then its id without a receipt.
+    pub(crate) receipt_owner: Option<Arc<ClientId>>,
     /// Commands and queries of collections belong to this transaction.
     pub(crate) drafts: Option<Arc<Drafts>>,
     /// Makes one value of siblings.
@@ -78,9 +81,20 @@ impl Settings {
             via: None,
             fence: None,
             new_op: None,
+            receipt_owner: None,
             drafts: None,
             resolver: None,
         }
+    }
+
+    /// Returns the settings for the linearizable steps of an operation that has these settings.
+    pub(crate) fn linearizable(&self, budget: Budget) -> Self {
+        Self { level: Some(Level::Linearizable), via: self.via, ..Self::new(Limit::Given(budget.total_left())) }
+    }
+
+    /// Returns the settings for the steps of an operation that run at the operation's own level.
+    pub(crate) fn at_own_level(&self, budget: Budget) -> Self {
+        Self { level: self.level, scope: self.scope, ..self.linearizable(budget) }
     }
 
     /// Sets the deadline that the caller has given.
@@ -188,29 +202,53 @@ impl Target {
         Error::Unsupported { operation: self.operation(verb, None, None), option }
     }
 
+    /// Whether the write has an idempotency key, or retries a write that had one.
+    pub(crate) fn is_named(&self) -> bool {
+        self.idempotency_key.is_some()
+            || self.settings.receipt_owner.is_some()
+            || self.sent_before.as_ref().is_some_and(idempotency::has_receipt)
+    }
+
     /// Gives the write the id that its idempotency key names. Another process may have sent that id, so the write
-    /// counts as a retry. A write with a `context` stays eventual; any other becomes linearizable.
-    pub(crate) fn name(
+    /// counts as a retry. A write with a `context` stays eventual; any other becomes linearizable. Returns the
+    /// idempotency key if the write stores a receipt.
+    pub(crate) async fn name(
         &mut self,
         verb: Verb,
-        content: Option<&[u8]>,
-        context: Option<&SealedContext>,
-    ) -> Result<(), Error> {
-        let Some(text) = &self.idempotency_key else { return Ok(()) };
-        if text.is_empty() {
-            return Err(self.unsupported(verb, "empty idempotency key"));
+        (content, context): (Option<&[u8]>, Option<&SealedContext>),
+        budget: Budget,
+    ) -> Result<Option<Named>, Error> {
+        let retried = self.sent_before.filter(idempotency::has_receipt);
+        let named = match (&self.idempotency_key, &self.settings.receipt_owner, retried) {
+            (Some(text), ..) if text.is_empty() => return Err(self.unsupported(verb, "empty idempotency key")),
+            (Some(text), ..) => {
+                let (user, context_bytes) = (self.inner.user.as_ref(), context.map(|it| &it.as_bytes()[..]));
+                let op = idempotency::named(text, content.into_iter().chain(context_bytes), user, self.inner.now_ms());
+                let op = if context.is_some() { OpId { lane: OpId::EVENTUAL, issued_ms: 0, ..op } } else { op };
+                let owner = idempotency::owner(text, user);
+                if self.sent_before.is_some_and(|given| ![op.client, owner].contains(&given.client)) {
+                    return Err(self.unsupported(verb, "idempotency key beside another operation id"));
+                }
+                self.sent_before.get_or_insert(op);
+                Named { owner, id_without_receipt: Some(op) }
+            }
+            (None, Some(owner), _) => Named {
+                owner: **owner,
+                id_without_receipt: self.sent_before.or(self.settings.new_op.as_deref().copied()),
+            },
+            (None, None, Some(op)) => Named { owner: op.client, id_without_receipt: None },
+            (None, None, None) => return Ok(None),
+        };
+        if context.is_none() {
+            self.settings.raise();
         }
-        let content = content.into_iter().chain(context.map(|context| &context.as_bytes()[..]));
-        let mut op = idempotency::named(text, content, self.inner.user.as_ref(), self.inner.now_ms());
-        match context {
-            Some(_) => (op.lane, op.issued_ms) = (OpId::EVENTUAL, 0),
-            None => self.settings.raise(),
+        if retried.is_some() {
+            return Ok(Some(named));
         }
-        if self.sent_before.is_some_and(|given| given.client != op.client) {
-            return Err(self.unsupported(verb, "idempotency key beside another operation id"));
-        }
-        self.sent_before.get_or_insert(op);
-        Ok(())
+        // The id without a receipt would lead a retry past the receipt.
+        let operation = Operation { op: None, ..*self.operation(verb, None, None) };
+        let has_receipts = self.has_receipts(budget).await.map_err(|error| error.as_step_of(Box::new(operation)))?;
+        Ok(has_receipts.then_some(named))
     }
 
     /// The level of the operation: its own, or the bucket's.
@@ -271,7 +309,7 @@ impl Target {
     }
 
     /// Waits until the replicas that a write at `level` needs show a linearizable write that was chosen.
-    async fn wait_for_replicas(
+    pub(crate) async fn wait_for_replicas(
         &self,
         level: ScopedLevel,
         (verb, op): (Verb, OpId),

@@ -8,6 +8,7 @@ pub(crate) mod commit;
 pub(crate) mod drafts;
 pub(crate) mod log;
 pub(crate) mod outcome;
+pub(crate) mod receipt;
 mod updates;
 
 use std::collections::BTreeMap;
@@ -17,10 +18,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::api::failure::{Excess, Reason};
-use quorate_protocol::client::idempotency::{RECEIPT_PREFIX, RECEIPT_TTL, RECEIPT_VALUE, receipt_key};
+use quorate_protocol::client::idempotency::CLAIMED;
 use quorate_protocol::paxos::state::{Inapplicable, number};
 use quorate_protocol::paxos::{Expect, Function};
 use quorate_protocol::transaction::log::LogChange;
+use quorate_protocol::transaction::receipt::TTL;
 use quorate_protocol::transaction::votes::{Part, Update};
 use quorate_protocol::{Body, Level};
 use serde::Serialize;
@@ -130,13 +132,14 @@ impl Transaction {
     /// # Errors
     /// The idempotency key is empty, or its receipt could not be read.
     pub async fn claim(&mut self, idempotency_key: impl AsRef<[u8]>) -> Result<bool, TransactionError> {
-        let receipt = receipt_key(idempotency_key.as_ref());
-        if receipt == RECEIPT_PREFIX {
+        if idempotency_key.as_ref().is_empty() {
             return Err(self.commit.unsupported("empty idempotency key").into());
         }
+        let bucket = self.commit.bucket.clone().deadline(self.budget.total_left());
+        let receipt = bucket.receipt_key(idempotency_key.as_ref()).await?;
         let is_first = self.get(&receipt).await?.is_none();
         if is_first {
-            self.put_for(receipt, RECEIPT_VALUE, RECEIPT_TTL);
+            self.put_for(receipt, CLAIMED, TTL);
         }
         Ok(is_first)
     }

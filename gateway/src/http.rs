@@ -86,7 +86,7 @@ struct Gateway {
     ),
     paths(
         kv::get, kv::put, kv::delete, many::scan, many::batch, transaction::commit, command::run, entries::entries,
-        command::preview, change::change, change::read_log, settle::settle, activity::activity,
+        command::preview, change::change, change::read_log, settle::settle, transaction::receipt, activity::activity,
         client_id::new_client, watch::watch, ring::replicas, cluster::cluster,
         cluster::events, ring::ring, ring::repair, faults::list, faults::set, faults::heal, faults::pause,
         feed::get, feed::post, publish::publish, workload::run, cluster::metrics, cluster::healthz, cluster::readyz,
@@ -132,6 +132,7 @@ fn routes() -> Router {
         .route("/v1/preview", post(command::preview))
         .route("/v1/change", post(change::change))
         .route("/v1/log/{bucket}/{*key}", get(change::read_log))
+        .route("/v1/receipt", get(transaction::receipt))
         .route("/v1/settle", post(settle::settle))
         .route("/v1/activity", get(activity::activity))
         .route("/v1/clients", post(client_id::new_client))

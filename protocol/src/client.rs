@@ -6,7 +6,7 @@
 //! - [`retry`]: coordinators, attempts, back-off, the total deadline;
 //! - [`hedging`]: when a stalled coordinator is given up early;
 //! - [`op_ids`]: operation ids, request slots and confirmations;
-//! - [`idempotency`]: operation ids that a caller's own text names;
+//! - [`idempotency`]: the receipts and operation ids that a caller's own text names;
 //! - [`unsettled`]: linearizable writes whose outcome is unknown;
 //! - [`cluster_time`]: the time of day that operation ids carry;
 //! - [`watch`]: watches on keys.

@@ -157,7 +157,7 @@ class _Try(_Writer[Mode, In], Generic[Mode, In, Out]):
     async def claim(self, idempotency_key: str) -> bool:
         """Returns false if a transaction of the last 24 hours has committed a claim of this text.
 
-        Otherwise the commit stores a receipt, the key `idempotency:TEXT`. Begin with `if not tx.claim(order): return`.
+        Otherwise the commit stores a receipt. Begin with `if not tx.claim(order): return`.
         """
         return await self._mode.run(self._native.claim(self._name, idempotency_key))
 

@@ -439,6 +439,9 @@ pub trait KeyValue {
 
     /// Says which keys have changed like `news`, and also where they live. Since version 21.
     async fn follow(request: FollowRequest) -> Result<(News<Bytes>, Replicas), Failure>;
+
+    /// Returns the cluster version, as far as the node knows it. Since version 22.
+    async fn cluster_version() -> ProtocolVersion;
 }
 
 impl KeyValueRequest {

@@ -8,6 +8,8 @@
 mod activity;
 #[path = "wire/feed.rs"]
 mod feed;
+#[path = "wire/receipts.rs"]
+mod receipts;
 #[path = "wire/version_21.rs"]
 mod version_21;
 #[path = "wire/version_22.rs"]

@@ -93,7 +93,7 @@ export type Problem = {
 
 export type Transaction = {
   /** A text of the caller, such as an order number. For 24 hours, a transaction with the same text changes
-   * nothing. */
+   * nothing. If it has other changes, it gets 422. */
   idempotency_key?: string | null;
   operations: Array<Step>;
 };
@@ -131,6 +131,11 @@ export type Previewed = {
   result: unknown;
   /** The version that was read: the transaction must check it. */
   token: string;
+};
+
+export type ReceiptKey = {
+  /** The key of the receipt, in the same bucket. */
+  key_base64: string;
 };
 
 export type Settled = {

@@ -140,5 +140,5 @@ export class Attempts {
 
 /** The request itself is wrong, or its user may not make it. */
 function isForEveryCopy({ status, denied, retryable }: Problem): boolean {
-  return !retryable && (Boolean(denied) || [400, 401, 403, 404, 413].includes(status));
+  return !retryable && (Boolean(denied) || [400, 401, 403, 404, 413, 422].includes(status));
 }

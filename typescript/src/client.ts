@@ -1,5 +1,5 @@
 // The client and its buckets: handles, sessions, and the operations on several keys.
-import type { Applied, Previewed, Step, StepResult, Transaction, Words } from "./api.js";
+import type { Applied, Previewed, ReceiptKey, Step, StepResult, Transaction, Words } from "./api.js";
 import { anything, boolean, callback, check, data, duration, each, fields, guard, isRecord } from "./arguments.js";
 import { number, pairs, rule, text, whole } from "./arguments.js";
 import { putMany, readEach, readMany } from "./batch.js";
@@ -155,6 +155,19 @@ export class Bucket<In = Data, Out = string> extends Keys<In, Out> {
   async preview(earlier: Words[], command: Words, limits: Limits): Promise<Previewed> {
     const [path, body] = [`/v1/preview?bucket=${percentEncoded(this.name)}`, JSON.stringify({ earlier, command })];
     return (await this.retries.send({ kind: "read", method: "POST", path, body, ...limits })).json();
+  }
+
+  /** @internal */
+  async receiptKey(text: string, limits: Limits): Promise<Data> {
+    const path = withQuery("/v1/receipt", { bucket: percentEncoded(this.name), text: percentEncoded(text) });
+    try {
+      const answer = await this.retries.send({ kind: "read", path, ...limits });
+      return either(undefined, answer.json<ReceiptKey>().key_base64);
+    } catch (error) {
+      // A node of an earlier release has no such route, and its cluster no hidden receipts.
+      if (error instanceof NotApplied && error.problem?.status === 404) return receiptOf(text);
+      throw error;
+    }
   }
 
   /** Applies all steps or none, in one request. Throws `Conflict` if a check does not hold. */

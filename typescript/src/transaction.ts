@@ -13,7 +13,7 @@ import { aborted, backoffMs, sleep } from "./waiting.js";
 /** How long a receipt stays. */
 const RECEIPT_MS = 86_400_000;
 
-/** The key that records an idempotency key. All clients share this name. */
+/** The name that stands for the receipt of an idempotency key. Before version 22 it is the receipt's key. */
 export const receiptOf = (text: string) => `idempotency:${text}`;
 
 /** What one try has done so far. */
@@ -111,10 +111,10 @@ export class Transaction<In = Data, Out = string> {
    */
   async claim(text: string): Promise<boolean> {
     const { state } = this;
-    const key = receiptOf(text);
     if (state.hasEnded) throw ended();
     state.claims++;
-    const { siblings } = await this.read(key).finally(() => state.claims--);
+    const found = this.keys.receiptKey(text, state.limits()).then((key) => this.read(key));
+    const { keyBytes: key, siblings } = await found.finally(() => state.claims--);
     const isNew = siblings.length === 0 && this.#own(key).length === 0;
     // If the caller has not awaited the claim, its transaction has failed for that.
     if (isNew && !state.hasEnded) this.#put(key, toBytes("applied"), { ttlMs: RECEIPT_MS });

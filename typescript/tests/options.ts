@@ -182,7 +182,20 @@ test("a call with an idempotency key is applied once, whichever client repeats i
   assert.equal(await kv.incr("i:commit", 0), 2);
   assert.equal(await kv.transaction((tx) => tx.claim("order 7")), false);
   assert.equal((await kv.commit([], { idempotencyKey: "order 8" })).repeated, true);
-  assert(await expires("idempotency:order 8"));
+  assert((await kv.get(await kv.receiptKey("order 8", {}))).ttlMs);
+  assert.equal(await kv.count("idempotency:"), 0);
+});
+
+test("an idempotency key with other content is refused, and JSON in another order is the same content", async () => {
+  const once = { idempotencyKey: "order 9" };
+  const isReused = (error: unknown) => error instanceof NotApplied && /other content/.test(error.message);
+  await kv.json().put("i:order", { id: 7, state: "paid" }, once);
+  await kv.put("i:order", "shipped", { level: "linearizable" });
+  await kv.json().put("i:order", { state: "paid", id: 7 }, once);
+  await assert.rejects(kv.json().put("i:order", { id: 8 }, once), isReused);
+  assert.equal((await kv.get("i:order")).value, "shipped");
+  await kv.commit([{ op: "incr", key: "i:paid" }], once);
+  await assert.rejects(kv.commit([{ op: "incr", key: "i:paid", by: 900 }], once), isReused);
 });
 
 test("a command merges only if a level says so", async () => {

@@ -15,6 +15,7 @@ use quorate_protocol::api::validate::check_key;
 use quorate_protocol::limits::SIBLINGS_MAX;
 use quorate_protocol::membership::layout::{BucketSpec, LayoutChange};
 use quorate_protocol::transaction::log::Tail;
+use quorate_protocol::transaction::receipt;
 use quorate_protocol::{Body, BucketName, BucketProperties, Level};
 use quorate_rpc::proof::PeerKey;
 
@@ -90,11 +91,17 @@ impl Extract {
         rest.is_some_and(|rest| self.key.is_empty() || self.key.iter().any(|named| named.as_bytes() == rest))
     }
 
+    /// Whether receipts are restored. A receipt's name does not show its key, so they go only with a whole bucket.
+    fn has_receipts(&self) -> bool {
+        self.key.is_empty() && self.prefix().is_empty() && self.target_prefix().is_empty() && !self.only_missing
+    }
+
     /// The name that a key gets, if it is restored.
     fn renamed(&self, key: &[u8]) -> Option<Bytes> {
         let is_named = self.key.is_empty()
             || self.key.iter().any(|it| it.as_bytes() == key || Tail::is_chunk_key(it.as_bytes(), key));
-        let rest = key.strip_prefix(self.prefix().as_bytes()).filter(|_| is_named)?;
+        let is_wanted = is_named && (self.has_receipts() || !receipt::is_receipt(key));
+        let rest = key.strip_prefix(self.prefix().as_bytes()).filter(|_| is_wanted)?;
         Some([self.target_prefix().as_bytes(), rest].concat().into())
     }
 
@@ -107,7 +114,9 @@ impl Extract {
     ) -> Result<(u64, usize), CliError> {
         let (mut count, mut most, mut absent) = (0, 0, BTreeSet::from_iter(self.key.iter().map(String::as_bytes)));
         while let Some(entry) = reader.next().await? {
-            if let Some(key) = self.renamed(&entry.name.2).filter(|_| entry.name.0 == source.id) {
+            if let Some(key) =
+                self.renamed(&entry.name.2).filter(|it| entry.name.0 == source.id && !receipt::is_receipt(it))
+            {
                 check_key(&key).map_err(CliError::usage)?;
                 collections::verify(&reader.archive, &entry).await?;
                 if entry.values.iter().any(|value| !has_expired(value, client.now())) {
@@ -152,7 +161,11 @@ impl Extract {
         if self.key.is_empty() && self.replace {
             note(format_args!("--replace deletes {} in {name}/{prefix}", Count(keys.count().await?, "key")));
             if !dry_run {
-                delete_all(bucket, level, prefix).await?;
+                delete_all(bucket, level, prefix.as_bytes()).await?;
+            }
+            // A write that the restore undoes must be applied again, if it is repeated.
+            if !dry_run && self.has_receipts() {
+                delete_all(bucket, level, receipt::PREFIX).await?;
             }
         } else if self.key.is_empty() && keys.limit(1).count().await? > 0 {
             return Err(BackupError::Occupied(format!("{name}/{prefix}")).into());
@@ -249,7 +262,7 @@ fn new_bucket(source: BucketSpec, into: &BucketName, values_max: usize) -> Bucke
     BucketSpec { properties, ..source }
 }
 
-async fn delete_all(bucket: &Bucket, level: Level, prefix: &str) -> Result<(), Error> {
+async fn delete_all(bucket: &Bucket, level: Level, prefix: &[u8]) -> Result<(), Error> {
     let reads = bucket.scan().prefix(prefix).level(Level::Quorum).finishing().stream();
     let delete = |read: Read| async move { restore::replace(bucket, level, read.key(), vec![Body::Tombstone]).await };
     reads.try_for_each_concurrent(BATCH_RECORDS, delete).await

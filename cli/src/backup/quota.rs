@@ -5,6 +5,7 @@ use quorate_backup::collections::referred;
 use quorate_backup::layers::{Entry, Reader};
 use quorate_client::Client;
 use quorate_protocol::admission::quota::{Quota, Usage};
+use quorate_protocol::transaction::receipt::is_receipt;
 use quorate_protocol::{Body, BucketProperties, Level};
 
 use super::{BackupError, scan};
@@ -30,7 +31,9 @@ pub(super) async fn check(
     }
     let mut after = Usage::default();
     while let Some(entry) = backup.find_map(pick).await? {
-        after = after.and(usage(&entry, client));
+        if !is_receipt(&entry.name.2) {
+            after = after.and(usage(&entry, client));
+        }
     }
     let mut present = scan::all(client, std::slice::from_ref(bucket), b"", Level::Quorum);
     while let Some(entry) = present.try_next().await? {

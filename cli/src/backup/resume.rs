@@ -8,6 +8,7 @@ use quorate_backup::Archive;
 use quorate_backup::layers::{Entry, Reader};
 use quorate_client::{Bucket, Client, KeyText, Sibling};
 use quorate_protocol::admission::users::{Access, UserName};
+use quorate_protocol::transaction::receipt::is_receipt;
 use quorate_protocol::{BucketProperties, Level};
 
 use super::restore::PATIENCE;
@@ -32,7 +33,9 @@ pub(super) async fn check_keys(
         Ok::<_, CliError>(reader.find_map(pick).await?.map(|entry| (entry, reader)))
     });
     let count_if_held = |entry: Entry| async move {
-        let Some((name, bucket)) = buckets.get(&entry.name.0) else { return Ok(0) };
+        let Some((name, bucket)) = buckets.get(&entry.name.0).filter(|_| !is_receipt(&entry.name.2)) else {
+            return Ok(0);
+        };
         let read = bucket.get(&entry.name.2).await?;
         if is_part_of(read.siblings(), &entry, archive, bucket).await? {
             return Ok(u64::from(!read.siblings().is_empty()));

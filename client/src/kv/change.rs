@@ -13,6 +13,7 @@ use quorate_protocol::api::failure::Receipt;
 use quorate_protocol::client::idempotency;
 use quorate_protocol::paxos::Function;
 use quorate_protocol::transaction::log::LogChange;
+use quorate_protocol::transaction::votes::Update;
 use quorate_protocol::{Access, Body, Level, OpId, Scope, paxos};
 use quorate_rpc::kv::{ChangeReply, ChangeRequest, Changed as Became};
 use serde::Serialize;
@@ -22,8 +23,10 @@ use crate::kv::context::Context;
 use crate::kv::json::{self, Unencodable};
 use crate::kv::token::Token;
 use crate::kv::value::IntoBytes;
+use crate::operation::clock::Budget;
 use crate::operation::{Mutated, Target, check_value, ttl_ms};
 use crate::session::Session;
+use crate::transaction::receipt::{Named, Once, Wanted, content};
 
 /// The state that a compare-and-set expects the key to be in.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -211,12 +214,9 @@ impl<T> Change<T> {
         self
     }
 
-    /// Names the change by the caller's own text, such as an order number. The change is applied
-    /// once, whichever process repeats it within ten minutes: a repeat gets the first answer. The same text with
-    /// another value names another change.
-    ///
-    /// A key keeps only its last 256 idempotency keys for ten minutes, and older ones for ten seconds. For a busier
-    /// key, use [`Commit::idempotency_key`](crate::Commit::idempotency_key).
+    /// Names the change by the caller's own text, such as an order number. The change is applied once, whichever
+    /// process of this user repeats it within 24 hours: a repeat gets the first answer. The same text with another
+    /// change of this key fails with [`Error::IdempotencyKeyReused`].
     pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
         self.target.idempotency_key = Some(Bytes::copy_from_slice(text.as_ref()));
         self
@@ -238,8 +238,8 @@ impl<T> Change<T> {
         expiring.ok_or_else(|| self.target.unsupported(self.verb, "expiry"))
     }
 
-    /// Returns the bytes that distinguish this change from another under the same idempotency key: the value, or the
-    /// words of the command as HTTP takes them.
+    /// Returns the bytes that distinguish this change from another in an operation id that an idempotency key names:
+    /// the value, or the words of the command as HTTP takes them.
     fn content(&self) -> Option<Bytes> {
         let function = match &self.change {
             paxos::Change::Cas { body, .. } => return body.value().cloned(),
@@ -257,7 +257,7 @@ impl<T> Change<T> {
         Some(idempotency::words([name.into(), self.target.key.clone()].into_iter().chain(arguments)))
     }
 
-    async fn run(self) -> Result<Changed<T>, Error> {
+    async fn run(self, needs_context: bool) -> Result<Changed<T>, Error> {
         let (change, content) = (self.expiring()?, self.target.idempotency_key.as_ref().and_then(|_| self.content()));
         let Self { mut target, verb, ttl, read, unencodable, .. } = self;
         if let Some(problem) = unencodable {
@@ -270,8 +270,12 @@ impl<T> Change<T> {
             .and_then(|()| ttl.map(ttl_ms).transpose())
             .map_err(|reason| target.invalid(verb, None, reason))?;
         let (snapshot, info) = target.prepare(verb, Access::Write, budget).await?;
-        target.name(verb, content.as_deref(), None)?;
-        let guard = target.turn(verb, &info, budget).await?;
+        let named = match target.is_named() {
+            true => Box::pin(target.name(verb, (content.as_deref(), None), budget)).await?,
+            false => None,
+        };
+        // A change with a receipt enters the session by a read.
+        let guard = if named.is_none() { target.turn(verb, &info, budget).await? } else { None };
         let session = guard.as_ref().and_then(|guard| guard.seen());
         let request = |op, attempt| ChangeRequest {
             bucket: info.id,
@@ -285,7 +289,10 @@ impl<T> Change<T> {
             micros_left: 0,
             confirmed: None,
         };
-        let mutated = target.mutate(verb, (&snapshot, &info), budget, request).await;
+        let mutated = match named {
+            Some(named) => Box::pin(with_receipt((&target, verb, named), (&change, ttl), needs_context, budget)).await,
+            None => target.mutate(verb, (&snapshot, &info), budget, request).await,
+        };
         let Mutated { op, reply, .. } = mutated.map_err(Error::or_needs_upgrade)?;
         let value = read(&reply).ok_or_else(|| {
             let operation = target.operation(verb, Some(&info), Some(op));
@@ -296,6 +303,23 @@ impl<T> Change<T> {
         }
         Ok(Changed { value, op, token: reply.token.into(), context: reply.context.into(), receipt: reply.receipt })
     }
+}
+
+/// Applies a change unless it has a receipt.
+async fn with_receipt(
+    (target, verb, named): (&Target, Verb, Named),
+    (change, ttl): (&paxos::Change, Option<Duration>),
+    needs_context: bool,
+    budget: Budget,
+) -> Result<Mutated<ChangeReply>, Error> {
+    let (expect, update) = match change.clone() {
+        paxos::Change::Cas { expect, body } => (Some(expect), Update::Write(body)),
+        paxos::Change::Modify(function) => (None, Update::Modify(function)),
+        _ => unreachable!("a change compares and sets, or applies a function"),
+    };
+    let once = Once::new(target, verb, named, content::of_expiring(&update, ttl.is_some()), budget);
+    let reply = once.change(Wanted { expect, update, ttl, needs_context }).await?;
+    Ok(Mutated { op: once.op, reply, sendings: 1 })
 }
 
 impl Change<bool> {
@@ -349,7 +373,7 @@ impl<T: Send + 'static> IntoFuture for Change<T> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.run().map(|changed| changed.map(|changed| changed.value)).boxed()
+        self.run(false).map(|changed| changed.map(|changed| changed.value)).boxed()
     }
 }
 
@@ -365,7 +389,7 @@ impl<T: Send + 'static> IntoFuture for InFull<T> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.change.run().boxed()
+        self.change.run(true).boxed()
     }
 }
 

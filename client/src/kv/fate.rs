@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use quorate_protocol::client::idempotency;
 use quorate_protocol::transaction::votes::KeyName;
 use quorate_protocol::{Access, Level, OpId};
 use quorate_rpc::kv::{NotAppliedWhy, OutcomeReply, UnknownWhy};
@@ -19,6 +20,7 @@ use quorate_rpc::kv::{NotAppliedWhy, OutcomeReply, UnknownWhy};
 use crate::error::{Error, Subject, Verb};
 use crate::kv::token::Token;
 use crate::operation::{DEFAULT_BUCKET, Target};
+use crate::transaction::receipt::Once;
 use crate::{Bucket, Outcome, TransactionError};
 
 /// A query for the outcome of an operation on a key, to be sent by `.await`.
@@ -120,6 +122,9 @@ impl AskFate {
         let verb = if settle { Verb::Settle } else { Verb::Outcome };
         let budget = target.inner.budget(target.settings.deadline);
         let (snapshot, info) = target.prepare(verb, Access::Read, budget).await?;
+        if idempotency::has_receipt(&op) {
+            return Box::pin(Once::outcome(&target, op, settle, budget)).await;
+        }
         let key = KeyName { bucket: info.id, key: target.key.clone() };
         let result = target.inner.outcome(&key, (op, settle), (&snapshot, &info), target.settings.via, budget).await;
         result.map(Fate::from).map_err(|ended| ended.into_error(target.operation(verb, Some(&info), Some(op)), budget))

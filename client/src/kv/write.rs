@@ -8,13 +8,15 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_protocol::api::bucket::Counts;
-use quorate_protocol::api::collection::{Command, Counter, End, Kind, score, score_text};
+use quorate_protocol::api::collection::{Command, Counter};
 use quorate_protocol::api::failure::{Outcome, Reason, Receipt};
 use quorate_protocol::api::validate::{check_commands, check_write};
 use quorate_protocol::client::idempotency;
+use quorate_protocol::paxos::Function;
 use quorate_protocol::paxos::state::Inapplicable;
-use quorate_protocol::{Access, Body, Dot, Level, OpId, Scope, ScopedLevel, Tick};
-use quorate_rpc::kv::{Edit, WriteContext, WriteReply, WriteRequest};
+use quorate_protocol::transaction::votes::Update;
+use quorate_protocol::{Access, Body, BucketProperties, Dot, Level, OpId, Scope, ScopedLevel, Tick};
+use quorate_rpc::kv::{ChangeReply, Changed as Became, Edit, WriteContext, WriteReply, WriteRequest};
 use serde::Serialize;
 
 use crate::error::{Error, Verb};
@@ -22,8 +24,11 @@ use crate::kv::change::Changed;
 use crate::kv::context::Context;
 use crate::kv::json::{self, Unencodable};
 use crate::kv::token::Token;
+use crate::net::topology::Snapshot;
+use crate::operation::clock::Budget;
 use crate::operation::{Mutated, Target, check_value, ttl_ms};
 use crate::session::Session;
+use crate::transaction::receipt::{Named, Once, Wanted, content};
 
 /// A put or delete to be sent by `.await`. A delete writes a tombstone.
 #[derive(Clone, Debug)]
@@ -156,13 +161,12 @@ impl Write {
         self
     }
 
-    /// Names the write by the caller's own text, such as an order number. The write is linearizable then, and is
-    /// applied once, whichever process repeats it within ten minutes: a repeat gets the first answer. The same text
-    /// with another value names another write. With a context, the write keeps its level. Without one, a level
-    /// such as `all` still holds, as beside a [fence](Self::fence).
+    /// Names the write by the caller's own text, such as an order number. The write is applied once, whichever process
+    /// of this user repeats it within 24 hours: a repeat gets the first answer. The same text with another value for
+    /// this key fails with [`Error::IdempotencyKeyReused`].
     ///
-    /// A key keeps only its last 256 idempotency keys for ten minutes, and older ones for ten seconds. For a busier
-    /// key, use [`Commit::idempotency_key`](crate::Commit::idempotency_key).
+    /// With a context, the write keeps its level. Without one it is linearizable, and a level such as `all` still
+    /// holds, as beside a [fence](Self::fence).
     pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
         self.target.idempotency_key = Some(Bytes::copy_from_slice(text.as_ref()));
         self
@@ -202,35 +206,51 @@ impl Write {
         Ok(())
     }
 
-    async fn send(self) -> Result<Written, Error> {
+    async fn send(mut self) -> Result<Written, Error> {
         self.check_options()?;
-        let Self { mut target, verb, body, ttl, context, command, batch_sent_at, is_merging, .. } = self;
+        let Self { ref mut target, verb, ref body, ttl, ref context, ref command, .. } = self;
         let mut budget = target.inner.budget(target.settings.deadline);
-        budget.batch_sent_at = batch_sent_at;
+        budget.batch_sent_at = self.batch_sent_at;
         let checked = body.value().map_or(Ok(()), check_value).and_then(|()| ttl.map(ttl_ms).transpose());
         let checked = check_commands(command.as_slice()).and(checked);
         let ttl_ms = checked.map_err(|reason| target.invalid(verb, None, reason))?;
         let (snapshot, info) = target.prepare(verb, Access::Write, budget).await?;
-        if let Some(command) = &command {
+        if let Some(command) = command {
             let is_exact_count = matches!(command, Command::Add(..)) && info.counts == Counts::Linearizable;
             let by_default = target.settings.level_of_commands(&info, &snapshot.regions);
             if is_exact_count || !command.merges() {
                 target.settings.set_level(Level::Linearizable);
-            } else if by_default == Level::Linearizable && !is_merging {
+            } else if by_default == Level::Linearizable && !self.is_merging {
                 target.settings.level = Some(Level::Linearizable);
             }
         }
-        if target.idempotency_key.is_some() {
+        let mut named = None;
+        if target.is_named() {
             let content =
                 command.as_ref().map(|it| content_of_command(&target.key, it)).or_else(|| body.value().cloned());
-            let seen = if let WriteContext::Seen(seen) = &context { Some(seen) } else { None };
-            target.name(verb, content.as_deref(), seen)?;
+            let seen = if let WriteContext::Seen(seen) = context { Some(seen) } else { None };
+            named = Box::pin(target.name(verb, (content.as_deref(), seen), budget)).await?;
         }
-        check_write(target.level(&info), context == WriteContext::Blind, info.write_mode, info.name.as_str())
+        check_write(target.level(&info), *context == WriteContext::Blind, info.write_mode, info.name.as_str())
             .map_err(|reason| target.invalid(verb, Some(&info), reason))?;
-        let guard = target.turn(verb, &info, budget).await?;
-        let session = guard.as_ref().and_then(|guard| guard.seen());
         let level = target.settings.scoped(target.level(&info), Some(&info), &target.inner);
+        let send = || self.send_checked((&snapshot, &info), (level, ttl_ms), budget);
+        let Mutated { op, reply, sendings } = match named {
+            Some(named) => Box::pin(self.with_receipt(named, budget, send())).await?,
+            None => send().await?,
+        };
+        Ok(Written::new(op, level.scope(), reply, sendings))
+    }
+
+    async fn send_checked(
+        &self,
+        (snapshot, info): (&Snapshot, &BucketProperties),
+        (level, ttl_ms): (ScopedLevel, Option<u64>),
+        budget: Budget,
+    ) -> Result<Mutated<WriteReply>, Error> {
+        let Self { target, verb, body, context, command, .. } = self;
+        let guard = target.turn(*verb, info, budget).await?;
+        let session = guard.as_ref().and_then(|guard| guard.seen());
         let request = |op, attempt| WriteRequest {
             bucket: info.id,
             key: target.key.clone(),
@@ -248,7 +268,8 @@ impl Write {
             edit: command.clone().map(|command| Box::new(Edit { command, age_ms: 0 })),
             confirmed: None,
         };
-        let Mutated { op, reply, sendings } = target.mutate(verb, (&snapshot, &info), budget, request).await?;
+        let mutated = target.mutate(*verb, (snapshot, info), budget, request).await?;
+        let reply = &mutated.reply;
         if reply.dot.is_some_and(|dot| dot.is_announced()) {
             target.inner.announces.store(true, Ordering::Relaxed);
         }
@@ -256,28 +277,38 @@ impl Write {
             let seen = reply.session.clone().unwrap_or_else(|| reply.context.clone());
             guard.remember(seen, body.value().is_some() || command.is_some());
         }
-        Ok(Written::new(op, level.scope(), reply, sendings))
+        Ok(mutated)
+    }
+
+    /// Applies the write unless it has a receipt. Only a write with a context is applied by `send`.
+    async fn with_receipt(
+        &self,
+        named: Named,
+        budget: Budget,
+        send: impl Future<Output = Result<Mutated<WriteReply>, Error>>,
+    ) -> Result<Mutated<WriteReply>, Error> {
+        let edit = |command| Update::Modify(Function::Edit(vec![command]));
+        let update = self.command.clone().map_or_else(|| Update::Write(self.body.clone()), edit);
+        let once = Once::new(&self.target, self.verb, named, content::of_update(&update), budget);
+        if self.context != WriteContext::Blind {
+            return once.write(send).await;
+        }
+        let wanted = Wanted { expect: None, update, ttl: self.ttl, needs_context: self.command.is_none() };
+        let ChangeReply { changed, token, context, session, receipt } = once.change(wanted).await?;
+        let result = if let Became::Applied { result } = changed { result } else { None };
+        let reply = WriteReply { dot: None, context, session, result, token: Some(token), receipt };
+        Ok(Mutated { op: once.op, reply, sendings: 1 })
     }
 }
 
-/// Returns the bytes that distinguish one command from another under the same idempotency key. The gateway uses this
-/// function too, so neither the client nor the spelling of a command matters.
+/// Returns the bytes that distinguish one command from another in an operation id that an idempotency key names. The
+/// gateway uses this function too, so neither the client nor the spelling of a command matters.
 #[must_use]
 pub fn content_of_command(key: &[u8], command: &Command) -> Bytes {
-    let mut command = command.clone();
-    match &mut command {
-        Command::Add(Counter::Value, by) => {
-            return idempotency::words([&b"INCRBY"[..], key, by.to_string().as_bytes()]);
-        }
-        Command::Pop { kind: Kind::Set, end, seed, .. } => (*end, *seed) = (End::Front, 0),
-        Command::Pop { seed, .. } => *seed = 0,
-        Command::Put { kind: Kind::SortedSet, words, .. } => {
-            for text in words.iter_mut().skip(1).step_by(2) {
-                *text = score(text).map(score_text).unwrap_or_default();
-            }
-        }
-        _ => {}
+    if let Command::Add(Counter::Value, by) = command {
+        return idempotency::words([&b"INCRBY"[..], key, by.to_string().as_bytes()]);
     }
+    let command = content::without_spelling(command.clone());
     postcard::to_stdvec(&command).expect("a command can be encoded").into()
 }
 

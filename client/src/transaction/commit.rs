@@ -3,6 +3,8 @@
 //! **Promise.** A transaction is applied completely or not at all, and only once, however often it is sent.
 //! Transactions and linearizable operations have one order that agrees with real time.
 
+mod named;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::future::IntoFuture;
 use std::sync::Arc;
@@ -14,11 +16,12 @@ use futures::future::BoxFuture;
 use quorate_protocol::api::collection::Command;
 use quorate_protocol::api::failure::{Excess, Outcome, Reason};
 use quorate_protocol::api::validate::{check_bulk, check_transaction};
-use quorate_protocol::client::idempotency::{RECEIPT_PREFIX, RECEIPT_TTL, RECEIPT_VALUE, receipt_key};
+use quorate_protocol::client::idempotency::VISIBLE_PREFIX;
+use quorate_protocol::paxos::Function;
 use quorate_protocol::paxos::state::Inapplicable;
-use quorate_protocol::paxos::{self, Function};
 use quorate_protocol::transaction::bulk::Bulk;
 use quorate_protocol::transaction::log::LogChange;
+use quorate_protocol::transaction::receipt::is_receipt;
 use quorate_protocol::transaction::votes::{KeyName, Part, Update, digest};
 use quorate_protocol::{Attempt, Body, Level, OpId};
 use quorate_rpc::kv::{Aborted, CommitReply, CommitRequest, KeyPart, KeyReply, SettleRequest};
@@ -74,8 +77,12 @@ pub struct Commit {
     pub(crate) since_ms: Option<u64>,
     until_written: bool,
     bulk: Option<Arc<Bulk>>,
-    /// The receipt keys of the transaction's idempotency keys.
-    receipts: Vec<Name>,
+    /// The idempotency keys whose receipts are not among the parts yet.
+    idempotency_keys: Vec<Bytes>,
+    /// The keys of the receipts among the parts, in the bucket `home`.
+    receipts: Vec<Bytes>,
+    /// Whether `sent_before` has the digest of the keys. A gateway's client knows only the operation id.
+    has_digest: bool,
     unencodable: Unencodable,
 }
 
@@ -91,7 +98,9 @@ impl Commit {
             since_ms: None,
             until_written: false,
             bulk: None,
+            idempotency_keys: Vec::new(),
             receipts: Vec::new(),
+            has_digest: true,
             unencodable: None,
         }
     }
@@ -194,16 +203,12 @@ impl Commit {
     }
 
     /// Names the transaction by the caller's own text, such as an order number. It is applied once, whichever process
-    /// repeats it within 24 hours: a repeat succeeds and changes nothing, see [`Committed::is_repeat`].
+    /// of this user repeats it within 24 hours: a repeat succeeds and changes nothing, see [`Committed::is_repeat`].
+    /// The same text with other changes fails with [`Error::IdempotencyKeyReused`].
     ///
-    /// To recognise a repeat, the transaction writes a receipt: the key `idempotency:TEXT`, in the bucket that the
-    /// transaction began with.
+    /// The text belongs to the bucket that the transaction began with.
     pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
-        let name = (Arc::clone(&self.home), receipt_key(text.as_ref()));
-        let update = Some(Update::Write(Body::Value(Bytes::from_static(RECEIPT_VALUE))));
-        let receipt = (Part { expect: Some(paxos::Expect::Absent), update }, Expiry::After(RECEIPT_TTL));
-        self.has_key_clash |= self.parts.insert(name.clone(), receipt).is_some();
-        self.receipts.push(name);
+        self.idempotency_keys.push(Bytes::copy_from_slice(text.as_ref()));
         self
     }
 
@@ -233,13 +238,19 @@ impl Commit {
         self
     }
 
+    /// For gateways: like [`retry`](Self::retry), for a transaction of which the caller has only the operation id.
+    #[doc(hidden)]
+    pub fn retry_op(self, op: OpId) -> Self {
+        Self { has_digest: false, ..self.retry(TransactionId { op, digest: 0 }) }
+    }
+
     /// Returns the outcome of the transaction `id`, which must have the same keys. Resolves it if it is still open.
     ///
     /// # Errors
     /// The transaction `id` had other keys, or too few replicas have answered.
     pub async fn outcome(self, id: TransactionId) -> Result<Fate, Error> {
         let budget = self.bucket.inner.budget(self.bucket.settings.deadline);
-        let commit = self.retry(id);
+        let commit = Box::pin(self.retry(id).with_receipts(budget)).await?;
         let keys = commit.keys(Verb::Settle, budget).await?;
         let request = SettleRequest { id: id.op, keys, micros_left: 0 };
         let sent = commit.send(&request, Verb::Settle, budget).await?;
@@ -334,7 +345,9 @@ impl Commit {
             update = Some(expiring.ok_or_else(|| self.unsupported("expiry for a log"))?);
         }
         // A fence outlives the value, so a fenced receipt would never go.
-        if let Some(fence) = self.bucket.settings.fence.filter(|_| !key.key.starts_with(RECEIPT_PREFIX)) {
+        if let Some(fence) =
+            self.bucket.settings.fence.filter(|_| !is_receipt(&key.key) && !key.key.starts_with(VISIBLE_PREFIX))
+        {
             update = update.map(|update| update.fenced(fence.into()));
         }
         let ttl = if let Expiry::After(ttl) = expiry { Some(*ttl) } else { None };
@@ -355,7 +368,7 @@ impl Commit {
         if self.has_key_clash {
             return Err(self.invalid(verb, Reason::Excess(Excess::KeyTwice)));
         }
-        if self.sent_before.is_some_and(|id| id.digest != digest(&keys)) {
+        if self.sent_before.is_some_and(|id| self.has_digest && id.digest != digest(&keys)) {
             return Err(self.invalid(verb, Reason::OtherKeys));
         }
         Ok(keys)
@@ -383,17 +396,16 @@ impl Commit {
         if let Some(problem) = self.unencodable.clone() {
             return Err(Error::Json { operation: self.operation(Verb::Commit, None), problem }.into());
         }
-        if self.receipts.iter().any(|(_, key)| key == RECEIPT_PREFIX) {
-            return Err(self.unsupported("empty idempotency key").into());
-        }
         let Some(session) = &self.bucket.settings.session else { return self.commit(budget).await };
-        if !session.has_room(self.parts.keys()) {
+        if !session.has_room(self.parts.keys().filter(|(_, key)| !is_receipt(key))) {
             return Err(Error::SessionFull { operation: self.operation(self.verb(), None) }.into());
         }
         // An eventual write of the session may be on one replica only. This read brings it to a majority.
         Box::pin(self.read_in_session(|name, part| part.is_get() && session.knows(name))).await?;
         let committed = Box::pin(self.commit(budget)).await?;
-        let Err(error) = Box::pin(self.read_in_session(|_, _| true)).await else { return Ok(committed) };
+        let Err(error) = Box::pin(self.read_in_session(|(_, key), _| !is_receipt(key))).await else {
+            return Ok(committed);
+        };
         if self.verb() == Verb::Snapshot {
             return Err(error.into());
         }
@@ -420,13 +432,14 @@ impl Commit {
     /// Returns the result of a transaction that a key has refused: a repeat if a receipt exists, or else `error`. The
     /// first run may have changed the keys that the transaction checks, so the key that has refused need not be the
     /// receipt.
-    async fn refused(&self, id: TransactionId, error: TransactionError) -> Result<Committed, TransactionError> {
-        for receipt in &self.receipts {
-            if !self.outline(receipt).await?.read.siblings().is_empty() {
-                return Ok(Committed::repeated(id, Arc::clone(&self.home)));
-            }
-        }
-        Err(error)
+    async fn refused(
+        &self,
+        id: TransactionId,
+        error: TransactionError,
+        budget: Budget,
+    ) -> Result<Committed, TransactionError> {
+        let is_repeat = self.is_repeat(budget).await?;
+        if is_repeat { Ok(Committed::repeated(id, Arc::clone(&self.home))) } else { Err(error) }
     }
 
     fn committed(&self, id: TransactionId, replies: Vec<Option<KeyReply>>) -> Committed {
@@ -442,7 +455,7 @@ impl Commit {
     }
 
     /// Sends the transaction. Retries under a new id if a competing operation aborts it.
-    async fn commit(&self, budget: Budget) -> Result<Committed, TransactionError> {
+    pub(super) async fn commit(&self, budget: Budget) -> Result<Committed, TransactionError> {
         let verb = self.verb();
         let keys = self.keys(verb, budget).await?;
         let inner = &self.bucket.inner;
@@ -482,13 +495,14 @@ impl Commit {
             match sent {
                 Ok(CommitReply::Committed(replies)) => return Ok(self.committed(id, replies)),
                 Ok(CommitReply::Aborted(Aborted::Conflict(index))) => {
-                    return Box::pin(self.refused(id, TransactionError::Conflict { key: key(index) })).await;
+                    return Box::pin(self.refused(id, TransactionError::Conflict { key: key(index) }, budget)).await;
                 }
                 Ok(CommitReply::Aborted(Aborted::Inapplicable(_, Inapplicable::LogFull))) if may_reissue => {
                     sleep(LOG_FULL_PAUSE).await;
                 }
                 Ok(CommitReply::Aborted(Aborted::Inapplicable(index, why))) => {
-                    return Box::pin(self.refused(id, TransactionError::Inapplicable { key: key(index), why })).await;
+                    return Box::pin(self.refused(id, TransactionError::Inapplicable { key: key(index), why }, budget))
+                        .await;
                 }
                 Ok(CommitReply::Aborted(Aborted::Settled)) if may_reissue => {}
                 Ok(CommitReply::Aborted(Aborted::Settled)) => return Err(TransactionError::Aborted),
@@ -539,6 +553,12 @@ impl IntoFuture for Commit {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        async move { self.run(self.bucket.inner.budget(self.bucket.settings.deadline)).await }.boxed()
+        let run = async move {
+            let budget = self.bucket.inner.budget(self.bucket.settings.deadline);
+            let commit =
+                if self.idempotency_keys.is_empty() { self } else { Box::pin(self.with_receipts(budget)).await? };
+            commit.run(budget).await
+        };
+        run.boxed()
     }
 }

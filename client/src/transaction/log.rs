@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -136,18 +137,21 @@ impl Log {
         self.clone().push_until_there_is_room(entries.into_iter().map(IntoBytes::into_bytes).collect()).boxed()
     }
 
-    /// A key records a full tail under the id of an idempotency key, and would repeat that answer. So the next try
-    /// takes the next of a row of names. A repeat walks the same row, up to the name that has pushed.
+    /// In a cluster without receipts, a key records a full tail under the id of an idempotency key, and would repeat
+    /// that answer. So the next try takes the next of a row of names. A repeat walks the same row, up to the name that
+    /// has pushed.
     async fn push_until_there_is_room(self, entries: Vec<Bytes>) -> Result<u64, Error> {
         let mut name = self.idempotency_key.as_ref().map(|text| text.to_vec());
         let end = Instant::now() + self.bucket.time_allowed();
         let is_full = |error: &Error| error.reason() == Some(&Reason::Inapplicable { why: Inapplicable::LogFull });
         loop {
             let push = name.iter().fold(self.push_once(entries.clone())?, Change::idempotency_key);
-            name.iter_mut().for_each(|name| name.push(0));
             match push.await {
                 Err(error) if is_full(&error) && Instant::now() < end => sleep(PAUSE).await,
                 pushed => return pushed,
+            }
+            if !self.bucket.inner.has_receipts.load(Ordering::Relaxed) {
+                name.iter_mut().for_each(|name| name.push(0));
             }
         }
     }

@@ -100,7 +100,7 @@ impl Committed {
         self.value(&key).map(|value| json::decode(key.as_ref(), value)).transpose()
     }
 
-    fn reply(&self, key: impl AsRef<[u8]>) -> Option<&KeyReply> {
+    pub(super) fn reply(&self, key: impl AsRef<[u8]>) -> Option<&KeyReply> {
         self.keys.get(&self.name(key))?.as_ref()
     }
 

@@ -433,6 +433,10 @@ impl KeyValue for Server {
         quorate_rpc::kv::LinkReport::default()
     }
 
+    async fn cluster_version(self, _: context::Context) -> quorate_protocol::ProtocolVersion {
+        quorate_protocol::ProtocolVersion::V21
+    }
+
     async fn diagnostics(self, _: context::Context) -> Result<quorate_rpc::kv::Diagnostics, Failure> {
         Ok(quorate_rpc::kv::Diagnostics::default())
     }

@@ -173,8 +173,8 @@ pub(super) async fn preview(request: ApiRequest, body: axum::body::Body) -> Resu
     }
 }
 
-/// Returns the command's idempotency key, if the request has that header. The same header text with another change
-/// names another command. `INCR n` and `incrby n 1` are the same change.
+/// Returns the command's idempotency key, if the request has that header. `INCR n` and `incrby n 1` are the same
+/// change.
 pub(super) fn name(request: &ApiRequest, words: &[Bytes]) -> Result<Option<IdempotencyKey>, Problem> {
     let Some(key) = request.head.header::<String>("idempotency-key")? else { return Ok(None) };
     // Until every node does the same, a repeat must get the id that a node of an earlier release gives it.
@@ -188,7 +188,7 @@ pub(super) fn name(request: &ApiRequest, words: &[Bytes]) -> Result<Option<Idemp
     };
     let digests = Body::Value(goes_by_meaning.then(meaning).flatten().unwrap_or_else(|| idempotency::words(words)));
     let (now_ms, user) = (request.gateway().node.now_ms(), request.caller.principal.user_name());
-    let name = IdempotencyKey::new(key.as_bytes(), (&digests, None), now_ms, user)
+    let name = IdempotencyKey::of_header(&key, (&digests, None), now_ms, user)
         .filter(|name| !name.op.is_eventual())
         .ok_or_else(|| Problem::invalid("Idempotency-Key is empty, or names a write below linearizable"))?;
     Ok(Some(name.counted(request.head.attempted()?.attempt)))

@@ -162,7 +162,8 @@ impl Deliveries {
             }
             (Sender::Ticket(ticket.number), slot, sequence)
         } else if value("quorate-attempt") == Some(b"1")
-            && let Some(op) = value("idempotency-key").and_then(|it| str::from_utf8(it).ok()?.parse::<OpId>().ok())
+            && let Some(op) = value("idempotency-key")
+                .and_then(|it| crate::idempotency::unquoted(str::from_utf8(it).ok()?).parse::<OpId>().ok())
             && !op.is_eventual()
         {
             (Sender::Client(op.client), op.lane, op.seq)

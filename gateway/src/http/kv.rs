@@ -63,8 +63,8 @@ struct Conditions {
     /// Replace the values that the answer with this context has shown, and no others.
     #[param(rename = "Quorate-Context", nullable = false)]
     context: Option<String>,
-    /// Makes a retry safe. An operation id, as of a 504, or any unique text. A text makes the write linearizable,
-    /// and is remembered for 10 minutes, on a busy key for 10 seconds. With a context, the write keeps its level.
+    /// Makes a retry safe. An operation id, as of a 504, or any unique text. A text is remembered for 24 hours,
+    /// and makes a write without a context linearizable. The same text with another value gets 422.
     #[param(rename = "Idempotency-Key", nullable = false, min_length = 1)]
     idempotency_key: Option<String>,
 }
@@ -227,7 +227,7 @@ impl WriteOptions {
         let context = given.context.map(|context| parsed("Quorate-Context", context.as_bytes())).transpose()?;
         let attempt = head.attempted()?.attempt;
         let named = |key: String| {
-            IdempotencyKey::new(key.as_bytes(), (body, context.as_ref()), now_ms, user)
+            IdempotencyKey::of_header(&key, (body, context.as_ref()), now_ms, user)
                 .map(|name| name.counted(attempt))
                 .ok_or_else(|| Problem::invalid("Idempotency-Key is empty"))
         };

@@ -116,6 +116,7 @@ impl From<Error> for Problem {
             (Kind::Unavailable | Kind::Overloaded, _) => StatusCode::SERVICE_UNAVAILABLE,
             (Kind::Conflict, _) => StatusCode::CONFLICT,
             (Kind::Invalid, Some(Reason::UnknownBucket { .. })) => StatusCode::NOT_FOUND,
+            _ if matches!(error, Error::IdempotencyKeyReused { .. }) => StatusCode::UNPROCESSABLE_ENTITY,
             (Kind::Invalid, _) => StatusCode::BAD_REQUEST,
         };
         let Self(mut fields) = Self::new(status, &error);

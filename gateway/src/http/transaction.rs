@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::http::StatusCode;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use quorate_client::{Commit, Committed, Expect, Inapplicable, OpId, TransactionError, TransactionId};
 use quorate_protocol::bounded::at_most;
-use quorate_protocol::client::idempotency::receipt_key;
 use quorate_protocol::limits::{TRANSACTION_KEYS_MAX, VALUE_BYTES_MAX};
+use quorate_protocol::transaction::receipt::is_receipt;
 use quorate_protocol::transaction::votes::{KeyName, digest};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -20,7 +21,7 @@ use super::json::{GivenValue, Item, StoredValue, one_of, only_if, present};
 use super::kv::{expected, ttl, ttl_of};
 use super::problem::Problem;
 use super::request::{ApiRequest, Attempted, DEADLINE, Decoded, Fenced, IDEMPOTENCY_KEY, LEVEL, parsed};
-use crate::idempotency::{IdempotencyKey, fitting};
+use crate::idempotency::{IdempotencyKey, fitting, unquoted};
 
 /// Each key may be checked and changed.
 const OPERATIONS_MAX: usize = 2 * TRANSACTION_KEYS_MAX;
@@ -35,6 +36,7 @@ pub(super) struct Transaction {
     #[schema(max_items = 2048)]
     operations: Vec<Step>,
     /// A text of the caller, such as an order number. For 24 hours, a transaction with the same text changes nothing.
+    /// If it has other changes, it gets 422.
     idempotency_key: Option<String>,
 }
 
@@ -122,7 +124,8 @@ struct StepResult {
 pub(super) async fn commit(request: ApiRequest, body: axum::body::Body) -> Result<Json<Applied>, Problem> {
     let (Transaction { operations, idempotency_key }, _held) = request.json(body, BYTES_MAX).await?;
     request.head.takes(&["wait", "bucket", "fence", "json", LEVEL, DEADLINE, IDEMPOTENCY_KEY])?;
-    let (Identity { name, retried, text }, home) = (Identity::of(&request, idempotency_key)?, request.bucket_name()?);
+    let (Identity { name, retried, text }, home) =
+        (Identity::of(&request, idempotency_key).await?, request.bucket_name()?);
     let wants_json = request.head.wants_json()?;
     let mut commit = fitting(request.fenced(request.bucket(&home)?)?, name).commit();
     if request.head.query("wait")?.unwrap_or(true) {
@@ -135,10 +138,8 @@ pub(super) async fn commit(request: ApiRequest, body: axum::body::Body) -> Resul
         commit = step.added(commit.bucket(&bucket), &key)?;
         names.push((bucket, key));
     }
-    let receipt = text.as_ref().map(|text| (home.clone(), receipt_key(text.as_bytes())));
     let commit = text.iter().fold(commit.bucket(&home), |commit, text| commit.idempotency_key(text));
-    let completed = |op| transaction_id(&request, op, &[&names, receipt.as_slice()].concat());
-    let retried = name.and_then(IdempotencyKey::retried).map(completed).transpose()?.or(retried);
+    let commit = name.and_then(IdempotencyKey::retried).into_iter().fold(commit, Commit::retry_op);
     let committed = retried.into_iter().fold(commit, Commit::retry).await?;
     let (transaction, mut reported) = (committed.id().to_string(), BTreeSet::new());
     if committed.is_repeat() {
@@ -152,6 +153,27 @@ pub(super) async fn commit(request: ApiRequest, body: axum::body::Body) -> Resul
     Ok(Json(Applied { transaction, results: names.iter().map(result).collect(), repeated: None }))
 }
 
+#[derive(Serialize, ToSchema)]
+pub(super) struct ReceiptKey {
+    /// The key of the receipt, in the same bucket.
+    key_base64: String,
+}
+
+/// Find the receipt of an idempotency key
+///
+/// For a library that lets a transaction claim a text. The text is free if the receipt has no value. To claim it, a
+/// transaction checks that, and puts `applied` with a `ttl` of `24h`.
+#[utoipa::path(get, path = "/v1/receipt", tag = "Keys",
+    params(("text" = String, Query, min_length = 1, description = "The idempotency key."),
+        ("bucket" = Option<String>, Query, nullable = false, description = "`default` if absent.")),
+    responses((status = 200, description = "Where the receipt is, or will be.", body = ReceiptKey)))]
+pub(super) async fn receipt(request: ApiRequest) -> Result<Json<ReceiptKey>, Problem> {
+    request.head.takes(&["text", "bucket", LEVEL, DEADLINE])?;
+    let text = request.head.query_bytes("text").filter(|text| !text.is_empty());
+    let (text, bucket) = (text.ok_or_else(|| Problem::invalid("text is missing or empty"))?, request.bucket_name()?);
+    Ok(Json(ReceiptKey { key_base64: BASE64_STANDARD.encode(request.bucket(&bucket)?.receipt_key(&text).await?) }))
+}
+
 /// The id that tells a new transaction from a repetition. `Idempotency-Key` gives one of the three fields.
 #[derive(Default)]
 struct Identity {
@@ -163,8 +185,9 @@ struct Identity {
 }
 
 impl Identity {
-    fn of(request: &ApiRequest, text: Option<String>) -> Result<Self, Problem> {
-        let given = request.head.header::<String>("idempotency-key")?;
+    async fn of(request: &ApiRequest, text: Option<String>) -> Result<Self, Problem> {
+        let header = request.head.header::<String>("idempotency-key")?;
+        let given = header.as_deref().map(unquoted);
         if given.iter().chain(&text).any(String::is_empty) {
             return Err(Problem::invalid("the idempotency key is empty"));
         }
@@ -178,10 +201,19 @@ impl Identity {
                 Ok(Self { name: Some(name), retried: None, text })
             }
             (_, Ok(id)) => Ok(Self { name: None, retried: Some(id), text }),
-            _ if text.is_some_and(|text| text != given) => {
+            _ if text.is_some_and(|text| text != given && Some(&text) != header.as_ref()) => {
                 Err(Problem::invalid("Idempotency-Key and idempotency_key are two different texts"))
             }
-            _ => Ok(Self { text: Some(given), ..Self::default() }),
+            _ => {
+                // In the name of a visible receipt the quotes count, as they do on the nodes of earlier releases.
+                let (mut quoted, bucket) = (header.filter(|it| *it != given), request.bucket(&request.bucket_name()?)?);
+                if let Some(text) = &quoted
+                    && is_receipt(&bucket.receipt_key(text.as_bytes()).await?)
+                {
+                    quoted = None;
+                }
+                Ok(Self { text: quoted.or(Some(given)), ..Self::default() })
+            }
         }
     }
 }

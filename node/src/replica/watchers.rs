@@ -25,6 +25,7 @@ use quorate_protocol::client::watch::{News, Position};
 use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::replica::key::StorageKey;
+use quorate_protocol::transaction::receipt::is_receipt;
 use quorate_protocol::{BucketId, Defect, Options};
 use quorate_ring::{NodeId, PartitionId};
 
@@ -247,7 +248,7 @@ impl Watchers {
 
     /// Wakes the watches of a key that readers may find changed.
     pub fn changed(&self, key: &StorageKey) {
-        if self.is_used.load(Ordering::SeqCst) {
+        if self.is_used.load(Ordering::SeqCst) && !is_receipt(key.key()) {
             self.notify(|watched| {
                 if !watched.notes_changes() {
                     self.is_used.store(false, Ordering::SeqCst);

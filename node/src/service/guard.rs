@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_protocol::admission::quota::{Cost, Payer, Quota, Rates};
-use quorate_protocol::admission::users::{Principal, Right};
+use quorate_protocol::admission::users::{Principal, Right, User};
 use quorate_protocol::api::collection::{Command, Counter};
 use quorate_protocol::api::failure::Reason;
 use quorate_protocol::api::message::{
@@ -18,7 +18,8 @@ use quorate_protocol::membership::layout::{Layout, LayoutChange};
 use quorate_protocol::paxos::Change;
 use quorate_protocol::paxos::state::Function;
 use quorate_protocol::transaction::log::LogChange;
-use quorate_protocol::transaction::votes::KeyName;
+use quorate_protocol::transaction::receipt;
+use quorate_protocol::transaction::votes::{KeyName, Update};
 use quorate_protocol::{Body, BucketId, ClientId, Level};
 use smallvec::SmallVec;
 
@@ -113,6 +114,8 @@ pub struct Keys<'a> {
     /// Whether the call counts against quotas.
     is_metered: bool,
     value: Option<Value<'a>>,
+    /// The owner of the key, if the call reads a receipt or stores a proper one.
+    receipt: Option<ClientId>,
 }
 
 /// The value of a write.
@@ -152,7 +155,8 @@ impl<'a> Need<'a> {
             Some(edit) => Some(edited(std::slice::from_ref(&edit.command))),
             None => put(&request.body, &request.context),
         };
-        Self::Keys(Keys::written(request.bucket, &request.key, request.op.client, value))
+        let keys = Keys::written(request.bucket, &request.key, request.op.client, value);
+        Self::Keys(keys.storing(request.edit.is_none().then_some(&request.body), request.ttl_ms))
     }
 
     /// Returns the need of a linearizable change.
@@ -176,13 +180,17 @@ impl<'a> Need<'a> {
     /// Returns the need of a transaction.
     #[must_use]
     pub fn commit(request: &'a CommitRequest) -> Self {
-        let of_part = |KeyPart { key, part, .. }: &'a KeyPart| {
+        let of_part = |KeyPart { key, part, ttl_ms }: &'a KeyPart| {
             let Some(update) = &part.update else {
                 return Keys { client: Some(request.id.client), ..Keys::read(key.bucket, &key.key) };
             };
             let stored = update.body().and_then(|body| put(body, &WriteContext::Blind));
             let value = stored.or_else(|| computed(update.function()?));
-            Keys::written(key.bucket, &key.key, request.id.client, value)
+            let body = if let Update::Write(body) = update { Some(body) } else { None };
+            let keys = Keys::written(key.bucket, &key.key, request.id.client, value).storing(body, *ttl_ms);
+            // A write and its receipt count as one operation.
+            let is_beside_other = || request.parts.iter().any(|it| !receipt::is_receipt(&it.key.key));
+            Keys { is_metered: !(keys.receipt.is_some() && is_beside_other()), ..keys }
         };
         Self::Several(request.parts.iter().map(of_part).collect())
     }
@@ -197,11 +205,28 @@ impl<'a> Need<'a> {
 
 impl<'a> Keys<'a> {
     fn read(bucket: BucketId, key: &'a Bytes) -> Self {
-        Self { right: Right::Read, bucket, key, client: None, is_metered: true, value: None }
+        Self {
+            right: Right::Read,
+            bucket,
+            key,
+            client: None,
+            is_metered: true,
+            value: None,
+            receipt: receipt::owner(key),
+        }
     }
 
     fn written(bucket: BucketId, key: &'a Bytes, client: ClientId, value: Option<Value<'a>>) -> Self {
-        Self { right: Right::Write, client: Some(client), value, ..Self::read(bucket, key) }
+        Self { right: Right::Write, client: Some(client), value, receipt: None, ..Self::read(bucket, key) }
+    }
+
+    /// Notes what a put stores. A proper receipt is short, and expires within a day.
+    fn storing(self, body: Option<&Body>, ttl_ms: Option<u64>) -> Self {
+        let is_proper = |_: &ClientId| {
+            matches!(body, Some(Body::Value(value)) if value.len() <= receipt::GIVEN_BYTES_MAX)
+                && ttl_ms.is_some_and(|ms| u128::from(ms) <= receipt::TTL.as_millis())
+        };
+        Self { receipt: receipt::owner(self.key).filter(is_proper), ..self }
     }
 }
 
@@ -319,11 +344,20 @@ impl<E: Env> Guard<'_, E> {
         self.principal.user_name().is_none_or(|name| name.client(client) == client)
     }
 
+    /// Whether a call is about a receipt of the caller. The caller may read it, and store it if it may write any key.
+    fn is_own_receipt(&self, layout: &Layout, user: Option<&User>, keys: &Keys<'_>) -> bool {
+        let writes = |user: &User| layout.buckets().values().any(|bucket| !user.writable(&bucket.name).is_empty());
+        keys.receipt.is_some_and(|owner| self.owns(owner)) && (keys.right == Right::Read || user.is_none_or(writes))
+    }
+
     async fn admit_keys(&self, layout: &Layout, keys: Keys<'_>) -> Result<Payers, Reason> {
         let (principal, now_s) = (self.principal, self.now_s);
         let user = principal.logged_in(layout, now_s)?;
         let bucket = layout.buckets().get(&keys.bucket).map(|bucket| &bucket.name);
-        principal.may(layout, now_s, (keys.right, bucket, keys.key))?;
+        let is_own_receipt = self.is_own_receipt(layout, user, &keys);
+        if !is_own_receipt {
+            principal.may(layout, now_s, (keys.right, bucket, keys.key))?;
+        }
         if !keys.client.is_none_or(|client| self.owns(client)) {
             return Err(Reason::ForeignOperation);
         }
@@ -342,7 +376,7 @@ impl<E: Env> Guard<'_, E> {
                 self.node.env.sleep_until(self.node.now().after(wait)).await;
             }
         }
-        if let Some(Value { bytes, replaces: Some(replaces), .. }) = keys.value {
+        if let Some(Value { bytes, replaces: Some(replaces), .. }) = keys.value.filter(|_| !is_own_receipt) {
             for (payer, quota) in quotas.iter().filter(|(_, quota)| quota.limits_size()) {
                 self.check_size(&keys, (payer, quota), (bytes, replaces)).await?;
             }

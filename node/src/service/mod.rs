@@ -94,6 +94,7 @@ fn open(node: &Node<impl Env>, key: &Key, sealed: &SealedContext) -> Result<Cont
         Ok((_, keyspace)) if node.layout().is_retired(keyspace) => Ok(Context::empty()),
         // The client has seen a clear that this node has not heard of.
         Ok(_) => Err(Refusal::UnknownBucket.into()),
+        Err(_unsealed) if *sealed == SealedContext::empty() => Ok(Context::empty()),
         Err(_invalid) => Err(Reason::InvalidContext.into()),
     }
 }

@@ -2,6 +2,7 @@
 
 use quorate_node::service::guard::{self, Guard, Leaving, Need, NodeCall};
 use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::client::idempotency::VISIBLE_PREFIX;
 use quorate_protocol::membership::layout::Layout;
 use quorate_rpc::kv::{KeyValueRequest as Call, KeyValueResponse as Response};
 use quorate_rpc::tarpc::ServerError;
@@ -32,7 +33,7 @@ fn need(request: &Call) -> Need<'_> {
         Call::Usage {} | Call::Audit {} | Call::Diagnostics {} => Need::Node(NodeCall::Users),
         // The handlers of these three calls make further checks themselves.
         Call::WriteMany { .. } | Call::Layout {} | Call::ChangeLayout { .. } => Need::Node(NodeCall::Connect),
-        Call::Activity {} | Call::Traced { .. } => Need::Node(NodeCall::Status),
+        Call::Activity {} | Call::Traced { .. } | Call::ClusterVersion {} => Need::Node(NodeCall::Status),
         Call::MoveProgress {} | Call::Regions {} | Call::Lag {} | Call::View {} | Call::Links {} => {
             Need::Node(NodeCall::Status)
         }
@@ -53,6 +54,8 @@ impl KvService {
         let guard = || Guard { node, principal: &self.asker.principal, now_s: self.server.now_s() };
         let payers = match guard().admit(need(&request)).await {
             Ok(payers) => payers,
+            // Each transaction with an idempotency key looks for a visible receipt, also without the right to have one.
+            Err(reason @ Reason::Denied { .. }) if reads_visible_receipt(&request) => return refusal(&request, reason),
             Err(reason) => return refusal(&request, self.refused(reason).await),
         };
         let followed = match &request {
@@ -103,6 +106,10 @@ impl KvService {
         }
         reason
     }
+}
+
+fn reads_visible_receipt(call: &Call) -> bool {
+    matches!(call, Call::Read { request } if request.key.starts_with(VISIBLE_PREFIX))
 }
 
 /// Drops the answer to a read. Returns the function that builds a refusal of the same kind of request.

@@ -259,6 +259,10 @@ impl KeyValue for KvService {
         self.server.node.versions()
     }
 
+    async fn cluster_version(self, _: Context) -> ProtocolVersion {
+        self.server.node.layout().version()
+    }
+
     async fn topology(self, _: Context) -> Topology {
         layout::topology(&self.server)
     }

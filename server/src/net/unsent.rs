@@ -101,6 +101,7 @@ impl Weighed for KeyValueResponse {
             | Self::Copy(Err(_))
             | Self::Doors(_)
             | Self::Versions(_)
+            | Self::ClusterVersion(_)
             | Self::News(Err(_))
             | Self::Follow(Err(_))
             | Self::Scan(Err(_))
@@ -169,6 +170,7 @@ impl Weighed for KeyValueResponse {
             | Self::Time(_)
             | Self::Traced(())
             | Self::AuditRestore(())
+            | Self::ClusterVersion(_)
             | Self::Scrub(()) => {}
         }
     }

@@ -216,11 +216,11 @@ def test_watches_and_feeds_say_when_they_are_up_to_date(kv, call):
 
 def test_a_transaction_claims_a_text_once(kv, call):
     assert kv("transaction", calls=[named("claim", "order 7"), named("claim", "order 7")]) == [True, False]
+    kv("put", "no number", "x")
     with pytest.raises(NotApplied):
-        kv("transaction", calls=[named("claim", "order 8"), named("incr", "idempotency:order 7", 1)])
+        kv("transaction", calls=[named("claim", "order 8"), named("incr", "no number", 1)])
     assert kv("transaction", calls=[named("claim", f"order {it}") for it in (7, 8)]) == [False, True]
-    receipt = kv("get", "idempotency:order 7")
-    assert receipt["values"] == ["applied"] and 23 < receipt["ttl_ms"] / 3_600_000 < 25
+    assert kv("get", "idempotency:order 7")["values"] == []
 
 
 def test_every_client_finds_the_claims_of_the_others(everybody):

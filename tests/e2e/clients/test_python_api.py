@@ -45,20 +45,20 @@ def first_in_feed(kv, key):
 
 
 def test_an_idempotency_key_names_a_command_in_any_client_and_spelling(cluster, kv):
-    def over_http(*words):
+    def over_http(*words, text="order 1"):
         url = f"http://127.0.0.1:{cluster.ports['n1']['http']}/v1/command"
-        request = urllib.request.Request(url, json.dumps(words).encode(), {"Idempotency-Key": "order 1"})
+        request = urllib.request.Request(url, json.dumps(words).encode(), {"Idempotency-Key": text})
         with urllib.request.urlopen(request) as response:
             return json.load(response)["result"]
 
-    once = {"idempotency_key": "order 1"}
+    once, second = {"idempotency_key": "order 1"}, {"idempotency_key": "order 2"}
     assert kv.incr("once:n", **once) == over_http("INCR", "once:n") == over_http("decrby", "once:n", -1) == 1
     jobs, scores = kv.list("once:jobs"), kv.sorted_set("once:scores")
     assert jobs.push("a", **once) == over_http("rpush", "once:jobs", "a") == 1
     jobs.push("b")
-    assert (jobs.pop(**once), over_http("RPOP", "once:jobs"), jobs.len()) == (b"b", "b", 1)
+    assert (jobs.pop(**second), over_http("RPOP", "once:jobs", text="order 2"), jobs.len()) == (b"b", "b", 1)
     assert scores.add("kim", 2, **once) == over_http("ZADD", "once:scores", "2.0", "kim") == 1
-    assert scores.incr("kim", 3, **once) == float(over_http("ZINCRBY", "once:scores", 3, "kim")) == 5
+    assert scores.incr("kim", 3, **second) == float(over_http("ZINCRBY", "once:scores", 3, "kim", text="order 2")) == 5
 
 
 def test_a_bucket_is_created_once_and_gets_a_feed(kv):
@@ -190,6 +190,19 @@ def test_another_client_repeats_a_write_by_its_idempotency_key(cluster, kv):
             kv.put_many({"once:put": "later", "once:delete": "later"}, level="linearizable")
     assert [it.value for it in kv.read_many(["once:put", "once:delete"])] == [b"later"] * 2
     assert kv.get("packed") == kv.get("shipped") == b"1"
+
+
+def test_an_idempotency_key_with_other_content_is_refused(kv):
+    once = {"idempotency_key": "order 9"}
+    kv.json().put("reused:order", {"id": 7, "state": "paid"}, **once)
+    kv.put("reused:order", "shipped", level="linearizable")
+    kv.json().put("reused:order", {"state": "paid", "id": 7}, **once)
+    kv.commit().incr("reused:paid").send(**once)
+    with pytest.raises(quorate.NotApplied, match="other content"):
+        kv.json().put("reused:order", {"id": 8}, **once)
+    with pytest.raises(quorate.NotApplied, match="other content"):
+        kv.commit().incr("reused:paid", 900).send(**once)
+    assert (kv.get("reused:order"), kv.get("reused:paid")) == (b"shipped", b"1")
 
 
 def test_the_transaction_of_a_late_holder_changes_nothing(kv):

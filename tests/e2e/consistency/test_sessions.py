@@ -53,10 +53,11 @@ def test_a_named_write_with_a_context_leaves_one_version(call):
         written = call("PUT", "eggs", node, key="order", context=context)
         assert (written.status_code, written.headers["Quorate-Level"]) == (204, "quorum")
     assert call("GET", level="all").text == "eggs"
-    assert call("PUT", "jam", key="order", context=context).ok
+    assert call("PUT", "jam", key="order", context=context).status_code == 422
+    assert call("PUT", "jam", key="second order", context=context).ok
     both = call("GET", level="all").json()
     assert [it["value"] for it in both["siblings"]] == ["eggs", "jam"]
-    assert call("DELETE", key="order", context=both["context"]).ok
+    assert call("DELETE", key="third order", context=both["context"]).ok
     assert call("GET").status_code == 404
 
 
@@ -91,7 +92,7 @@ def test_a_command_with_an_idempotency_key_is_applied_once(cluster):
         return requests.post(f"{cluster.url(node)}/v1/command", json=words, headers={"Idempotency-Key": "job"}).json()
 
     assert [run("RPUSH", "jobs", "a", node=node)["result"] for node in (1, 2, 3)] == [1, 1, 1]
-    assert run("RPUSH", "jobs", "b")["result"] == 2
+    assert (run("RPUSH", "jobs", "b")["status"], run("LLEN", "jobs")["result"]) == (422, 1)
     assert "takes no Idempotency-Key" in run("SET", "jobs", "c")["detail"]
 
 

@@ -36,6 +36,7 @@ ROUTES = [
     ("GET log/default/a", None, "level deadline idempotency"),
     ("GET feed", None, "deadline idempotency"),
     ("GET watch?key=a", None, "level idempotency"),
+    ("GET receipt?text=a", None, "level deadline idempotency"),
     ("POST batch", {"operations": []}, "level deadline"),
     ("POST transaction", {"operations": [{"op": "incr", "key": "b"}]}, "level deadline idempotency fence"),
     ("POST command", ["INCR", "c"], f"{WRITE} ttl"),

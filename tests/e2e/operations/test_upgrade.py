@@ -226,6 +226,32 @@ def test_quorum_is_a_map_once_the_upgrade_is_finalised(tmp_path):
                 assert ask(two, method, key, value) == ask(three, "GET", key, level="all")
 
 
+@pytest.mark.skipif(OLD_PROTOCOL != 21, reason="only that release has all idempotency keys, and no hidden receipts")
+def test_an_idempotency_key_holds_across_the_upgrade(tmp_path):
+    def send(path, body, text, node=1):
+        return nodes.http("POST", f"/v1/{path}", node=node, json=body, headers={"Idempotency-Key": text})
+
+    def sell(*orders):
+        for order, node in itertools.product(orders, (1, 2, 3)):
+            text = f'"order {order}"' if order % 2 else f"order {order}"
+            assert send("command", ["INCR", "sold"], text, node).json() == {"result": order}
+            assert send("transaction", {"operations": [{"op": "incr", "key": "packed"}]}, text, node).ok
+        assert nodes.run("get", "packed", "--level", "linearizable").strip() == str(max(orders))
+
+    with Nodes(tmp_path, tls=False, binary=OLD) as nodes:
+        sell(1)
+        for node in 1, 2, 3:
+            nodes.stop(node)
+            nodes.start(node)
+            nodes.until_ready()
+            sell(1, node + 1)
+        assert all(send("command", ["INCRBY", "other", by], "before").ok for by in (1, 2))
+        nodes.run("upgrade", "finalize")
+        sell(1, 2, 3, 4, 5)
+        assert [send("command", ["INCRBY", "other", by], "after").status_code for by in (1, 2)] == [200, 422]
+        assert nodes.run("count", "--prefix", "idempotency:").strip() == "4"
+
+
 @pytest.mark.skipif(OLD_PROTOCOL > 20, reason="the earlier release knows the right")
 def test_the_right_for_backups_waits_for_the_upgrade_and_older_commands_still_work(tmp_path):
     with Nodes(tmp_path, binary=OLD) as nodes:

@@ -167,8 +167,9 @@ def test_streams_do_not_lock_others_out():
 
 def test_an_idempotency_key_that_is_used_again_drops_no_other_write(cluster):
     url, headers = f"{cluster.url()}/v1/kv/default/again?level=linearizable", {"Idempotency-Key": "again"}
-    assert put(url, "1", headers=headers).ok and put(url, "2", headers=headers).ok and get(url).text == "2"
-    assert delete(url, headers=headers).ok and get(url).status_code == 404
+    assert put(url, "1", headers=headers).ok
+    assert put(url, "2", headers=headers).status_code == delete(url, headers=headers).status_code == 422
+    assert get(url).text == "1"
 
 
 def test_a_time_to_live_that_overflows_is_refused(cluster):

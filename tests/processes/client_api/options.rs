@@ -9,6 +9,7 @@ use futures::future::{join, try_join_all};
 use quorate_client::{
     Bucket, Bytes, Client, Command, End, Error, Expect, Kind, Level, LogError, Outcome, TransactionError,
 };
+use quorate_protocol::client::idempotency;
 
 use crate::support::cluster::{N1, N2, N3, TestCluster, faulty, spec};
 
@@ -180,7 +181,45 @@ async fn an_idempotency_key_applies_a_write_once_from_any_client() -> Tested {
     let (first, second) = join(claim(&kv, "order 4"), claim(&other, "order 4")).await;
     assert!(first? != second? && !claim(&kv, "order 3").await?);
     assert_eq!(text(&kv, "stock").await?.as_deref(), Some("-2"));
-    assert!(ttl(&kv, "idempotency:order 4").await? > Some(23 * HOUR));
+    let receipt = kv.default_bucket().receipt_key(b"order 4").await?;
+    assert!(kv.get(receipt).at_level(Level::Linearizable).await?.ttl() > Some(23 * HOUR));
+    Ok(())
+}
+
+/// A second write with other content was applied, and a second transaction succeeded and did nothing.
+#[tokio::test]
+async fn an_idempotency_key_refuses_other_content() -> Tested {
+    let cluster = TestCluster::start(spec(3)).await;
+    let kv = cluster.client().await;
+    let is_reused =
+        |error: Error| matches!(error, Error::IdempotencyKeyReused { .. }) && error.outcome() == Outcome::NotApplied;
+    kv.put("order", r#"{"id":7,"state":"paid"}"#).idempotency_key("pay").await?;
+    kv.put("order", "shipped").at_level(Level::Linearizable).await?;
+    kv.put("order", r#"{"state": "paid", "id": 7}"#).ttl(HOUR).idempotency_key("pay").await?;
+    assert!(kv.put("order", r#"{"id":8}"#).idempotency_key("pay").await.is_err_and(is_reused));
+    assert!(kv.expire("order", HOUR).idempotency_key("keep").await?);
+    assert!(kv.persist("order").idempotency_key("keep").await.is_err_and(is_reused));
+    assert_eq!(text(&kv, "order").await?.as_deref(), Some("shipped"));
+
+    kv.commit().incr("paid", 5).idempotency_key("pay").await?;
+    let other = kv.commit().incr("paid", 900).idempotency_key("pay").await;
+    assert!(matches!(other, Err(TransactionError::Failed { error, .. }) if is_reused(error.clone())));
+    assert_eq!(text(&kv, "paid").await?.as_deref(), Some("5"));
+    Ok(())
+}
+
+/// An earlier release, or a cluster that was not finalised, has left the first try in these forms.
+#[tokio::test]
+async fn a_first_try_without_a_hidden_receipt_is_not_applied_again() -> Tested {
+    let cluster = TestCluster::start(spec(3)).await;
+    let kv = cluster.client().await;
+    let now_ms = kv.now().duration_since(std::time::UNIX_EPOCH)?.as_millis().try_into()?;
+    let op = idempotency::named(b"order 1", [&idempotency::words(["INCRBY", "sold", "1"])[..]], None, now_ms);
+    assert_eq!(kv.incr("sold", 1).op_id(op).await?, 1);
+    assert_eq!(kv.incr("sold", 1).idempotency_key("order 1").await?, 1);
+    kv.commit().put_for("idempotency:order 2", "applied", HOUR).await?;
+    assert!(kv.commit().incr("sold", 1).idempotency_key("order 2").await?.is_repeat());
+    assert_eq!(text(&kv, "sold").await?.as_deref(), Some("1"));
     Ok(())
 }
 

@@ -89,7 +89,8 @@ pub(crate) async fn cas(session: &mut Session, args: &[Bytes]) -> Answer {
     let (options, body) =
         (Options::read(session, &args[3..], &["ex", "px", "id", "session"])?, Body::Value(args[2].clone()));
     let name = options.name(session, &body)?;
-    let cas = options.ttl.into_iter().fold(options.bucket.cas(&args[0]).expect(expect).write(body), Change::ttl);
+    let cas = fitting(options.bucket.clone(), name).cas(&args[0]).expect(expect).write(body);
+    let cas = options.ttl.into_iter().fold(cas, Change::ttl);
     let cas = name.iter().map(|name| name.op).fold(cas, Change::op_id).await.map_err(|error| judged(error, name))?;
     session.caller.gateway.recent.note(&args[0]);
     match cas {

@@ -10,6 +10,7 @@ use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::membership::layout::Placed;
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::Refusal;
+use quorate_protocol::transaction::receipt::is_receipt;
 use quorate_protocol::{BucketId, Context, Defect, KeyRecord};
 use quorate_ring::{NodeId, PartitionId, SLOTS};
 use serde::{Deserialize, Serialize};
@@ -185,7 +186,7 @@ pub(super) async fn of_partition(
             let walk = Walk { prefix, after, ..Walk::over(part, PageLimit { count, bytes: BYTES_MAX / 4 }) };
             let pick = |key: &[u8], record| {
                 let listed @ ChangedKey { bytes, .. } = ChangedKey::new(key, &record, None);
-                Some((listed, bytes))
+                (!is_receipt(key)).then_some((listed, bytes))
             };
             let page = node.disk.walk(walk, pick).await?;
             ChangedKeys { keys: page.entries, more: page.more, end: from.or(Some(head)), checkpoints: Vec::new() }
@@ -234,7 +235,9 @@ async fn logged(
     names.extend(unfinished.into_iter().map(|key| (key, None)));
     let (mut keys, mut distinct) = (Vec::new(), BTreeSet::new());
     names.retain(|(name, position)| {
-        name.starts_with(prefix) && distinct.insert((name.clone(), is_followed || position.is_some()))
+        name.starts_with(prefix)
+            && !is_receipt(name)
+            && distinct.insert((name.clone(), is_followed || position.is_some()))
     });
     for (name, position) in names {
         let record = durable(node, logs, &name).await?;

@@ -15,6 +15,7 @@ use quorate_protocol::BucketId;
 use quorate_protocol::api::range::Order;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{PREFIX_BYTES, prefix};
+use quorate_protocol::transaction::receipt;
 use quorate_ring::PartitionId;
 use rocksdb::DBRawIterator;
 
@@ -68,8 +69,29 @@ impl<'a> Walks<'a> {
     }
 }
 
-/// Returns the first keys of a range in these partitions. A damaged partition is refused.
+/// Returns the first keys of a range in these partitions, without receipts. A damaged partition is refused.
 pub(crate) fn range(
+    shared: &Shared,
+    partitions: &[PartitionId],
+    request: &RangeRequest,
+    now_ms: u64,
+) -> Result<HeldPage, StoreError> {
+    let Some([first, second]) = receipt::ranges_around(&request.range) else {
+        return whole_range(shared, partitions, request, now_ms);
+    };
+    let read = |range| whole_range(shared, partitions, &RangeRequest { range, ..request.clone() }, now_ms);
+    let mut page = read(first)?;
+    if page.until.is_some() {
+        return Ok(page);
+    }
+    let mut more = read(second)?;
+    let refused = BTreeMap::from_iter(page.refused.drain(..).chain(more.refused.drain(..)));
+    let mut page = page.joined(more, request.limit(), request.range.end.order);
+    refused.into_iter().for_each(|(partition, why)| page.refuse(partition, why));
+    Ok(page)
+}
+
+fn whole_range(
     shared @ Shared { database, .. }: &Shared,
     partitions: &[PartitionId],
     request: &RangeRequest,
