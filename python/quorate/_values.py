@@ -124,9 +124,8 @@ class Values(Handle[Mode], Generic[Mode, In, Out]):
         Without a context, at `quorum` and above, it replaces every write that was acknowledged at such a level. Two
         concurrent puts leave siblings, unless they are linearizable.
 
-        A write with an `idempotency_key` and no context is linearizable. For ten minutes, the same write with the same
-        text is not applied again, and gets the first answer. A key keeps only its last 256 texts for that long: for a
-        busier key, give the text to `Commit.send`.
+        A write with an `idempotency_key` and no context is linearizable. For 24 hours, the same write with the same
+        text is not applied again, and gets the first answer. The same text with another value raises `NotApplied`.
         """
         call = self._at(level).put(key, self._content(value), context, ttl, (op_id, idempotency_key))
         return await self._mode.run(call)
