@@ -9,8 +9,8 @@ const patient = { timeoutMs: 60_000, attemptTimeoutMs: 20_000 };
 const kv = new Client(urls, patient);
 const hour = { ttlMs: 3_600_000 };
 
-const stored = async (key: string) => (await kv.get(key, { level: "linearizable" })).siblings[0];
-const expires = async (key: string) => (await stored(key))?.expiresMs !== undefined;
+const stored = async (key: string | Uint8Array) => (await kv.get(key, { level: "linearizable" })).siblings[0];
+const expires = async (key: string | Uint8Array) => (await stored(key))?.expiresMs !== undefined;
 
 async function listed<T>(items: AsyncIterable<T>): Promise<T[]> {
   const all = [];
@@ -182,7 +182,8 @@ test("a call with an idempotency key is applied once, whichever client repeats i
   assert.equal(await kv.incr("i:commit", 0), 2);
   assert.equal(await kv.transaction((tx) => tx.claim("order 7")), false);
   assert.equal((await kv.commit([], { idempotencyKey: "order 8" })).repeated, true);
-  assert((await kv.get(await kv.receiptKey("order 8", {}))).ttlMs);
+  const receipt = await (await fetch(`${urls.split(",")[0]}/v1/receipt?text=order+8`)).json();
+  assert(await expires(Buffer.from(receipt.key_base64, "base64")));
   assert.equal(await kv.count("idempotency:"), 0);
 });
 

@@ -1,7 +1,11 @@
 """An idempotency key works for a day, over HTTP and Redis. Its receipt is hidden, needs no right, and is backed up."""
 
+import contextlib
+import itertools
 import json
+import random
 import re
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -99,6 +103,36 @@ def test_a_busy_key_counts_each_order_once_and_repeats_its_answer(nodes: Nodes):
     assert sums[0::3] == sums[1::3] == sums[2::3] and sorted(sums[0::3]) == list(range(1, 21))
     assert [sell(order) for order in range(20, 300)] == list(range(21, 301))
     assert (sell(0), value(nodes, "busy")) == (sums[0], "300")
+
+
+def test_each_order_counts_once_while_nodes_are_killed(tmp_path: Path):
+    """A coordinator may die between the vote of the key and that of its receipt."""
+
+    def sell(order: int) -> int:
+        def result() -> int | None:
+            with contextlib.suppress(requests.RequestException):
+                return send(nodes, count("sold"), f"order {order}", random.randint(1, 3)).json().get("result")
+
+        return eventually(result)
+
+    def sell_until_stopped() -> dict[int, int]:
+        return {order: sell(order) for order in itertools.takewhile(lambda _: not stop.is_set(), orders)}
+
+    orders, stop = itertools.count(), threading.Event()
+    with Nodes(tmp_path, tls=False) as nodes, ThreadPoolExecutor() as pool:
+        sellers = [pool.submit(sell_until_stopped) for _ in range(3)]
+        try:
+            for node in 1, 2, 3, 1:
+                sell(next(orders))
+                nodes.kill(node)
+                nodes.start(node)
+                nodes.until_ready()
+        finally:
+            stop.set()
+        first = {order: sold for seller in sellers for order, sold in seller.result().items()}
+        again = [sell(order) for order in range(next(orders))]
+        assert sorted(again) == list(range(1, len(again) + 1)) and value(nodes, "sold") == str(len(again))
+        assert all(again[order] == sold for order, sold in first.items())
 
 
 def test_the_same_text_with_other_content_is_refused(nodes: Nodes):
