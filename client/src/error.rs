@@ -532,7 +532,7 @@ impl Error {
     }
 
     /// Turns the failure of one step of an operation into the failure of that operation.
-    pub(crate) fn as_step_of(self, operation: Box<Operation>) -> Self {
+    pub(crate) fn into_failure_of(self, operation: Box<Operation>) -> Self {
         let outcome = Outcome::NotApplied;
         match self {
             Self::Invalid { reason, .. } => Self::Invalid { operation, reason },

@@ -247,7 +247,8 @@ impl Target {
         }
         // The id without a receipt would lead a retry past the receipt.
         let operation = Operation { op: None, ..*self.operation(verb, None, None) };
-        let has_receipts = self.has_receipts(budget).await.map_err(|error| error.as_step_of(Box::new(operation)))?;
+        let has_receipts =
+            self.has_receipts(budget).await.map_err(|error| error.into_failure_of(Box::new(operation)))?;
         Ok(has_receipts.then_some(named))
     }
 

@@ -328,12 +328,12 @@ impl<'a> Once<'a> {
 
     /// Turns the failure of a step into that of the write.
     fn failed(&self, error: Error) -> Error {
-        error.as_step_of(self.operation())
+        error.into_failure_of(self.operation())
     }
 
     /// Turns the failure of a step that follows the write into its unknown outcome.
     fn unknown(&self, error: Error) -> Error {
-        error.as_step_of(Box::new(Operation { was_sent_before: true, ..*self.operation() }))
+        error.into_failure_of(Box::new(Operation { was_sent_before: true, ..*self.operation() }))
     }
 }
 

@@ -40,8 +40,9 @@ impl Commit {
         }
         let mut receipts = Vec::new();
         for text in &texts {
-            receipts
-                .push(home.receipt_key(text).await.map_err(|it| it.as_step_of(self.operation(Verb::Commit, None)))?);
+            receipts.push(
+                home.receipt_key(text).await.map_err(|it| it.into_failure_of(self.operation(Verb::Commit, None)))?,
+            );
         }
         Ok(self.storing(receipts))
     }
@@ -53,7 +54,7 @@ impl Commit {
     pub(super) async fn is_repeat(&self, budget: Budget) -> Result<bool, Error> {
         let operation = || self.operation(Verb::Commit, None);
         for receipt in &self.receipts {
-            let read = self.home(budget).get(receipt).await.map_err(|error| error.as_step_of(operation()))?;
+            let read = self.home(budget).get(receipt).await.map_err(|error| error.into_failure_of(operation()))?;
             let Some(value) = read.values().next() else { continue };
             if is_receipt(receipt) && Stored::of(value).is_some_and(|stored| stored.content != self.content()) {
                 let operation = Box::new(Operation { op: None, was_sent_before: false, ..*operation() });
