@@ -15,7 +15,7 @@ def cluster():
 
 
 def test_settle_says_what_became_of_an_unknown_write(cluster):
-    redis = cluster.connect(level="quorum")
+    redis = cluster.connect()
 
     def unknown():
         # After this write the node has a prepared ballot, and proposes the next one at once.
