@@ -19,15 +19,17 @@ pub(crate) struct DirectRead<'a> {
     pub(crate) level: Option<ScopedLevel>,
     /// Whether the read needs only the outline of a collection, without its entries.
     pub(crate) outlines: bool,
+    /// See [`ReadRequest::shows_newest`].
+    pub(crate) shows_newest: bool,
 }
 
 impl DirectRead<'_> {
     /// Reads the key from the gateway's own node. Returns `None` if the read failed with time left: a client then takes
     /// over, with its retries and its errors.
     pub(crate) async fn run(&self, node: &LocalNode) -> Result<Option<Newest>, Error> {
-        let &Self { principal, bucket, key, level, outlines } = self;
+        let &Self { principal, bucket, key, level, outlines, shows_newest } = self;
         let micros_left = node.stretched(Duration::from_micros(DEFAULT_MICROS)).as_micros() as u64;
-        let request = ReadRequest { bucket, key: key.clone(), level, seen: None, micros_left, shows_newest: true };
+        let request = ReadRequest { bucket, key: key.clone(), level, seen: None, micros_left, shows_newest };
         match node.read_newest(principal, request, outlines).await {
             Err(failure @ Failure { reason: Reason::TimedOut { .. } | Reason::Held, .. }) => {
                 Err(self.failed(node, failure))

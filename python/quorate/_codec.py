@@ -55,6 +55,12 @@ class Codec:
     def encode_expected(self, expect: Any) -> _native.Token | Value | None:
         return expect if expect is None or isinstance(expect, _native.Token) else self.encode(expect)
 
+    def resolves_to(self, key: Key, values: list[bytes], expected: _native.Token | Value | None) -> bool:
+        """Whether `values` are siblings, and the resolver makes the expected value of them."""
+        if self.merge is None or len(values) <= 1 or expected is None or isinstance(expected, _native.Token):
+            return False
+        return self.merge(key, values) == _native.encoded(expected)
+
     def decode(self, key: Key, stored: bytes | None) -> Any:
         if stored is None or not self.is_json:
             return stored

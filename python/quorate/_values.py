@@ -199,10 +199,16 @@ class Values(Handle[Mode], Generic[Mode, In, Out]):
         op_id: str | None = None,
         idempotency_key: str | None = None,
     ) -> Cas[Out]:
-        """Sets `value` if the key has the expected token or value. `None` stands for an absent key. Linearizable."""
-        content = None if value is None else self._content(value)
-        call = self._bucket.cas(key, content, self._codec.encode_expected(expect), ttl, (op_id, idempotency_key))
+        """Sets `value` if the key has the expected token or value. `None` stands for an absent key. Linearizable.
+
+        Siblings count as the value that the resolver makes of them.
+        """
+        content, expected = None if value is None else self._content(value), self._codec.encode_expected(expect)
+        call = self._bucket.cas(key, content, expected, ttl, (op_id, idempotency_key))
         applied, token, found = await self._mode.run(call)
+        if found and self._codec.resolves_to(key, found, expected):
+            call = self._bucket.cas(key, content, token, ttl, (None, idempotency_key))
+            applied, token, found = await self._mode.run(call)
         return Cas(applied, token, None if found is None else self._codec.decode_all(key, found))
 
     @operation

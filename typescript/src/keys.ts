@@ -290,8 +290,13 @@ export class Keys<In = Data, Out = string> {
     return level;
   }
 
+  /** Asks for siblings only when a node has told of some: a node of 0.1.3 refuses that parameter. */
   #read(key: Data, options: CallOptions): Promise<Answer> {
-    return this.#send(key, { kind: "read", path: this.path(key) }, options);
+    const send = (path: string) => this.#send(key, { kind: "read", path }, options);
+    return send(this.path(key)).catch((error) => {
+      if (!(error instanceof NotApplied && error.problem?.siblings)) throw error;
+      return send(withQuery(this.path(key), { siblings: "true" }));
+    });
   }
 
   #names(key: Data): Call["names"] {

@@ -35,7 +35,7 @@ pub enum Expect {
     Token(Token),
     /// The key is absent or deleted.
     Absent,
-    /// The key has exactly one value, which equals these bytes.
+    /// The key has exactly one value, which equals these bytes, or siblings of which the resolver makes these bytes.
     Value(Bytes),
 }
 
@@ -257,13 +257,43 @@ impl<T> Change<T> {
         Some(idempotency::words([name.into(), self.target.key.clone()].into_iter().chain(arguments)))
     }
 
-    async fn run(self, needs_context: bool) -> Result<Changed<T>, Error> {
+    /// A node compares with one value only. If it finds siblings that the resolver makes the expected value of, the
+    /// compare-and-set is sent again, with the token of those siblings.
+    async fn run(mut self, needs_context: bool) -> Result<Changed<T>, Error> {
+        let budget = self.target.inner.budget(self.target.settings.deadline);
+        let resolver = self.target.settings.resolver.clone();
+        if let (Some(resolver), paxos::Change::Cas { expect, .. }) = (resolver, &self.change)
+            && let paxos::Expect::Value(expected) = expect.clone()
+        {
+            let (first, found) = Box::pin(self.copy().send(needs_context, budget)).await?;
+            if !found.is_some_and(|values| resolver.gives(&values, &expected)) {
+                return Ok(first);
+            }
+            if let paxos::Change::Cas { expect, .. } = &mut self.change {
+                *expect = paxos::Expect::Token(first.token.into());
+            }
+            self.target.sent_before = None;
+        }
+        Ok(self.send(needs_context, budget).await?.0)
+    }
+
+    /// A clone, whatever the type of the result.
+    fn copy(&self) -> Self {
+        Self {
+            target: self.target.clone(),
+            change: self.change.clone(),
+            unencodable: self.unencodable.clone(),
+            ..*self
+        }
+    }
+
+    /// After a conflict, this also returns the values that the key has.
+    async fn send(self, needs_context: bool, budget: Budget) -> Result<(Changed<T>, Option<Vec<Bytes>>), Error> {
         let (change, content) = (self.expiring()?, self.target.idempotency_key.as_ref().and_then(|_| self.content()));
         let Self { mut target, verb, ttl, read, unencodable, .. } = self;
         if let Some(problem) = unencodable {
             return Err(Error::Json { operation: target.operation(verb, None, None), problem });
         }
-        let budget = target.inner.budget(target.settings.deadline);
         let ttl_ms = change
             .values()
             .try_for_each(check_value)
@@ -301,7 +331,9 @@ impl<T> Change<T> {
         if let Some(guard) = guard {
             guard.remember(reply.session.unwrap_or_else(|| reply.context.clone()), true);
         }
-        Ok(Changed { value, op, token: reply.token.into(), context: reply.context.into(), receipt: reply.receipt })
+        let found = if let Became::Conflict { current, .. } = reply.changed { current } else { None };
+        let (token, context) = (reply.token.into(), reply.context.into());
+        Ok((Changed { value, op, token, context, receipt: reply.receipt }, found))
     }
 }
 

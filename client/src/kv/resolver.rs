@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use crate::kv::value::IntoBytes;
 
 /// Makes one value of at least two siblings, or gives up.
-type Resolve = dyn Fn(&[Sibling]) -> Option<Bytes> + Send + Sync;
+type Resolve = dyn Fn(Vec<Bytes>) -> Option<Bytes> + Send + Sync;
 
 /// A rule that makes one value of the siblings that concurrent writes have left. Set the resolver once, on a client or
 /// a bucket.
@@ -34,30 +34,35 @@ impl Resolver {
     /// Takes the sibling that was written last, by the nodes' clocks. The other writes are not seen.
     #[must_use]
     pub fn newest() -> Self {
-        Self::new(|siblings| Some(siblings.last()?.value.clone()))
+        Self::new(|mut values| values.pop())
     }
 
     /// Returns a resolver that merges the values with `merge`. The function gets at least two values, oldest first.
     /// Clocks decide that order, so prefer a function that does not depend on it, such as a union or a maximum.
     pub fn merge<V: IntoBytes>(merge: impl Fn(Vec<Bytes>) -> V + Send + Sync + 'static) -> Self {
-        Self::new(move |siblings| Some(merge(siblings.iter().map(|it| it.value.clone()).collect()).into_bytes()))
+        Self::new(move |values| Some(merge(values).into_bytes()))
     }
 
     /// Builds a resolver for JSON values, like [`merge`](Self::merge). The siblings stay a conflict unless all of them
     /// decode as `T`.
     pub fn merge_json<T: Serialize + DeserializeOwned>(merge: impl Fn(Vec<T>) -> T + Send + Sync + 'static) -> Self {
-        Self::new(move |siblings| {
-            let values = siblings.iter().map(|it| serde_json::from_slice(&it.value).ok()).collect::<Option<_>>()?;
+        Self::new(move |values| {
+            let values = values.iter().map(|value| serde_json::from_slice(value).ok()).collect::<Option<_>>()?;
             serde_json::to_vec(&merge(values)).ok().map(Bytes::from)
         })
     }
 
-    fn new(resolve: impl Fn(&[Sibling]) -> Option<Bytes> + Send + Sync + 'static) -> Self {
+    fn new(resolve: impl Fn(Vec<Bytes>) -> Option<Bytes> + Send + Sync + 'static) -> Self {
         Self(AssertUnwindSafe(Arc::new(resolve)))
     }
 
     pub(crate) fn resolve(&self, siblings: &[Sibling]) -> Option<Bytes> {
-        (self.0.0)(siblings)
+        (self.0.0)(siblings.iter().map(|it| it.value.clone()).collect())
+    }
+
+    /// Whether `values` are several, and resolve to `expected`.
+    pub(crate) fn gives(&self, values: &[Bytes], expected: &Bytes) -> bool {
+        values.len() > 1 && (self.0.0)(values.to_vec()).as_ref() == Some(expected)
     }
 }
 

@@ -240,7 +240,16 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     ) -> Result<Cas<T>, TypedError> {
         let key = key.as_ref();
         let body = typed(value.map(|value| encode(key, value)).transpose()?.map_or(Body::Tombstone, Body::Value));
-        match self.compare(key, expect.into(), body).await? {
+        let expect = expect.into();
+        let mut outcome = self.compare(key, expect.clone(), body.clone()).await?;
+        if let (Some(resolver), Expect::Value(expected), Cas::Conflict { current }) = (&self.resolver, expect, &outcome)
+            && let Some(values @ [_, _, ..]) = current.values.as_deref()
+            && let Ok(values) = values.iter().map(|value| decode(key, value)).collect()
+            && encode(key, &resolver(values))? == expected
+        {
+            outcome = self.compare(key, current.token.into(), body).await?;
+        }
+        match outcome {
             Cas::Applied { token } => Ok(Cas::Applied { token }),
             Cas::Conflict { current: Current { values, token } } => {
                 let values = values.filter(|values| !values.iter().any(|value| may_be_outline(value)));

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_client::{BucketProperties, Client, Level, NodeId, Reason, Scope, ScopedLevel, Sibling};
+use quorate_client::{BucketProperties, Client, Level, NodeId, Reason, Scope, ScopedLevel};
 use quorate_protocol::admission::users::{Principal, Right};
 use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_protocol::{BucketId, BucketName, ProtocolVersion};
@@ -45,7 +45,7 @@ pub(crate) use self::workspace::{ADVICE, KEYS_MAX, Name, Workspace, read_version
 use super::resp::{Error, integer};
 use crate::cached::Cached;
 use crate::clients::Clients;
-use crate::failure::Kind::{Conflict, Overloaded, Unavailable};
+use crate::failure::Kind::{Overloaded, Unavailable};
 use crate::pace::Pace;
 use crate::{Bug, Harness};
 
@@ -68,7 +68,7 @@ pub(crate) struct Gateway {
     /// A client with the rights of the node itself, for questions about the cluster and never about keys.
     pub(crate) client: Client,
     pub(crate) clients: Arc<Clients>,
-    /// The clients of the HTTP gateway, which are shown every sibling.
+    /// The clients that are shown every sibling. The HTTP gateway shares them.
     pub(crate) clients_with_hidden: Arc<Clients>,
     pub(crate) pace: Arc<Pace>,
     queues: queue::Queues,
@@ -164,21 +164,16 @@ impl Gateway {
             .ok_or(Error::new(Overloaded, "too many large values are being changed; not applied, try again"))
     }
 
-    /// Returns a cell with the newest of the siblings that a read has found.
-    pub(crate) fn cell(&self, bucket: &str, siblings: &[Sibling]) -> Result<Cell, Error> {
-        self.check_siblings(bucket, siblings.len())?;
-        Ok(Cell::new(newest(siblings), self.node.now_ms()))
+    /// Whether a caller in database `db` may be shown the newest of a key's siblings: only below `linearizable`.
+    pub(crate) fn may_show_newest(&self, db: usize, level: Option<ScopedLevel>) -> bool {
+        let layout = self.node.layout();
+        let level = level.map(ScopedLevel::base).or_else(|| Some(layout.buckets().get(&self.bucket_ids[db])?.level));
+        level != Some(Level::Linearizable) || !layout.version().has_plain_values()
     }
 
-    /// Refuses a key with several values, unless its bucket shows the newest.
-    pub(crate) fn check_siblings(&self, bucket: &str, siblings: usize) -> Result<(), Error> {
-        if siblings > 1 && self.property(bucket, |rules| rules.show_newest) == Some(false) {
-            return Err(Error::new(
-                Conflict,
-                "the key has several values: QUORATE SIBLINGS shows them, QUORATE PUT with that context replaces them",
-            ));
-        }
-        Ok(())
+    /// The client of a caller in database `db` at `level`.
+    pub(crate) fn client_for(&self, (principal, db): (&Principal, usize), level: Option<ScopedLevel>) -> Client {
+        if self.may_show_newest(db, level) { &self.clients } else { &self.clients_with_hidden }.of(principal)
     }
 
     /// The cluster version, which says what features the cluster has.

@@ -1,10 +1,11 @@
 //! Direct calls: a single-key Redis command without a connection, for HTTP, the command line and the demo's prompt.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::UNIX_EPOCH;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use quorate_client::{Bucket, Command, Drafts, Error as ClientError, Inapplicable, Level, Reason, Token};
+use quorate_client::{Bucket, Command, Drafts, Error as ClientError, Inapplicable, Level, Reason, Sibling, Token};
 use quorate_protocol::api::validate::check_commands;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use tokio::time::{Instant, sleep};
@@ -12,11 +13,13 @@ use tokio::time::{Instant, sleep};
 use super::data::entry_scan::Scan;
 use super::dispatch::one_key::{Method, OnKeys, counted};
 use super::table::{self, Run};
+use crate::failure::Kind;
 use crate::idempotency::IdempotencyKey;
 use crate::redis::engine::{Cell, RETRY_TIMEOUT, Step, newest, peek, run_remotely, write_back};
 use crate::redis::resp::{Answer, Error, Reply};
 
 const NO_STEP: Error = Error::invalid("this command is no step on a collection, such as HSET, SREM or RPUSH");
+const SIBLINGS: Error = Error::new(Kind::Conflict, "the key has siblings: read them, and write with that context");
 
 /// The reply of a command. In JSON, bytes that are not text are `{"base64": ..}`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +56,7 @@ impl From<Error> for CallError {
         match &error {
             Error::Request(failed, _) => Self::Failed(failed.error.clone()),
             Error::Contended | Error::Inapplicable(Inapplicable::WrongType) => Self::Conflict(error.to_string()),
+            _ if error == SIBLINGS => Self::Conflict(error.to_string()),
             Error::Inapplicable(Inapplicable::LockLost) => Self::Fenced,
             _ => Self::Refused(error.to_string()),
         }
@@ -165,7 +169,18 @@ async fn run(
         let (answer, retried) = (edit.answer(), name.and_then(IdempotencyKey::retried));
         return answer(retried.into_iter().fold(bucket.edit(key, edit.0), quorate_client::Write::op_id).await);
     }
-    peek(bucket, key, |siblings| Ok(Cell::new(newest(siblings), now_ms(bucket))), |cell| step(cell, args)).await
+    let most = AtomicUsize::new(0);
+    let cell = |siblings: &[Sibling]| {
+        most.fetch_max(siblings.len(), Ordering::Relaxed);
+        Ok(Cell::new(newest(siblings), now_ms(bucket)))
+    };
+    let answer = peek(bucket, key, cell, |cell| step(cell, args)).await;
+    check_siblings(bucket, key, most.into_inner()).await.and(answer)
+}
+
+/// Refuses a key with several values, once the upgrade is finalised.
+async fn check_siblings(bucket: &Bucket, key: &Bytes, siblings: usize) -> Result<(), Error> {
+    if siblings > 1 && bucket.has_plain_values(key).await? { Err(SIBLINGS) } else { Ok(()) }
 }
 
 async fn update(bucket: &Bucket, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
@@ -173,6 +188,7 @@ async fn update(bucket: &Bucket, step: Step, key: &Bytes, args: &[Bytes]) -> Ans
     while since.elapsed() < bucket.stretched(RETRY_TIMEOUT) {
         let begun = Instant::now();
         let (answer, token, mut cell) = run_remotely(bucket, key, now_ms(bucket), |cell| step(cell, args)).await?;
+        check_siblings(bucket, key, if cell.was_read { cell.siblings } else { 0 }).await?;
         match (cell.native.take(), write_back(bucket, key, token, cell).await) {
             (Some(edit), Err(Error::Contended)) => return edit.answer()(bucket.edit(key, edit.0).await),
             (None, Err(Error::Contended)) => sleep(begun.elapsed().mul_f64(rand::random())).await,

@@ -36,7 +36,7 @@ pub(crate) fn level(session: &mut Session, args: &[Bytes]) -> Answer {
 pub(crate) async fn get(session: &mut Session, args: &[Bytes]) -> Answer {
     let options = Options::read(session, &args[1..], OF_READS)?;
     let read = session.caller.gateway.after_holders(|| options.bucket.get(&args[0])).await?;
-    options.answer(Reply::value(session.caller.gateway.cell(options.bucket.name(), read.siblings())?.value()?))
+    options.answer(Reply::value(session.caller.cell(read.siblings())?.value()?))
 }
 
 pub(crate) async fn siblings(session: &mut Session, args: &[Bytes]) -> Answer {

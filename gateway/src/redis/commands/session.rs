@@ -58,7 +58,13 @@ impl Session {
         listed.details.lock().user = principal.user_name().cloned();
         let in_force = level.or_else(|| gateway.default_level(0));
         Self {
-            caller: Caller::new(gateway, gateway.clients.of(&principal), (&principal, 0), in_force, slot),
+            caller: Caller::new(
+                gateway,
+                gateway.client_for((&principal, 0), in_force),
+                (&principal, 0),
+                in_force,
+                slot,
+            ),
             shown,
             principal,
             db: 0,
@@ -88,7 +94,7 @@ impl Session {
     pub(crate) fn renew_caller(&mut self) {
         let level = self.level_in_force();
         let Caller { gateway, slot, .. } = &*self.caller;
-        let client = gateway.clients.of(&self.principal);
+        let client = gateway.client_for((&self.principal, self.db), level);
         self.caller = Caller::new(gateway, client, (&self.principal, self.db), level, Arc::clone(slot));
         let mut details = self.listed.details.lock();
         (details.db, details.user) = (self.db, self.principal.user_name().cloned());

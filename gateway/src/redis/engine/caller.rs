@@ -6,14 +6,19 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use quorate_client::{Bucket, Client, Level, Reason, ScopedLevel};
+use quorate_client::{Bucket, Client, Level, Reason, ScopedLevel, Sibling};
 use quorate_protocol::admission::users::{Principal, Right};
 use quorate_server::{Auditor, ConnectionSlot, LocalNode};
 
-use super::Gateway;
+use super::{Cell, Gateway, newest};
 use crate::direct::DirectRead;
-use crate::failure::Kind::{Denied, NotLoggedIn};
+use crate::failure::Kind::{Conflict, Denied, NotLoggedIn};
 use crate::redis::resp::Error;
+
+const SIBLINGS: Error = Error::new(
+    Conflict,
+    "the key has several values: QUORATE SIBLINGS shows them, QUORATE PUT with that context replaces them",
+);
 
 /// A connection's current bucket, level and login.
 pub(crate) struct Caller {
@@ -83,6 +88,23 @@ impl Caller {
         self.base_level() == Some(Level::Linearizable)
     }
 
+    /// Whether the caller gets the newest of a key's siblings, where the bucket allows that.
+    pub(crate) fn shows_newest(&self) -> bool {
+        self.gateway.may_show_newest(self.db, self.level)
+    }
+
+    /// Refuses a key of database `db` with several values, unless the caller is shown the newest.
+    pub(crate) fn check_siblings(&self, db: usize, siblings: usize) -> Result<(), Error> {
+        let is_allowed = || self.gateway.property(self.gateway.bucket_name(db), |it| it.show_newest) != Some(false);
+        if siblings <= 1 || (self.shows_newest() && is_allowed()) { Ok(()) } else { Err(SIBLINGS) }
+    }
+
+    /// Returns a cell with the newest of the siblings that a read has found.
+    pub(crate) fn cell(&self, siblings: &[Sibling]) -> Result<Cell, Error> {
+        self.check_siblings(self.db, siblings.len())?;
+        Ok(Cell::new(newest(siblings), self.gateway.node.now_ms()))
+    }
+
     pub(crate) fn takes_blind_writes(&self) -> bool {
         self.gateway.property(self.bucket.name(), |rules| rules.blind_writes) != Some(false)
     }
@@ -104,7 +126,8 @@ impl Caller {
     /// A read of a key at the connection's level.
     pub(crate) fn direct_read<'a>(&'a self, db: usize, key: &'a Bytes) -> DirectRead<'a> {
         let bucket = self.gateway.bucket_ids[db];
-        DirectRead { principal: &self.principal, bucket, key, level: self.level, outlines: false }
+        let (principal, shows_newest) = (&self.principal, self.shows_newest());
+        DirectRead { principal, bucket, key, level: self.level, outlines: false, shows_newest }
     }
 
     /// The bucket, at the level for reading `key` now, or all keys if None. See [`super::recent`].

@@ -55,6 +55,8 @@ pub(crate) struct Cell {
     paged_bytes: u64,
     /// The key has older siblings of an expired value. Only other clients see them, but a delete must remove them.
     pub(crate) is_hidden: bool,
+    /// How many values the key has, if a direct call has read it.
+    pub(crate) siblings: usize,
     pub(crate) trial: Option<Box<Trial>>,
     /// The first limit that a command has exceeded. Then nothing may be written.
     pub(crate) exceeded: Option<Error>,
@@ -87,6 +89,7 @@ impl Cell {
             is_paged: outline.is_some(),
             paged_bytes: outline.map_or(0, |it| it.bytes),
             is_hidden: false,
+            siblings: 0,
             trial: None,
             exceeded: None,
             logged: 0,

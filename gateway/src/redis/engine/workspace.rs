@@ -344,13 +344,13 @@ async fn read_locally(caller @ Caller { gateway, .. }: &Caller, name @ (db, key)
 }
 
 fn checked_copy(caller: &Caller, name: &Name, token: Option<Token>, siblings: &[Sibling]) -> Result<Copy, Error> {
-    caller.gateway.check_siblings(caller.gateway.bucket_name(name.0), siblings.len())?;
+    caller.check_siblings(name.0, siblings.len())?;
     Ok(copy(Some(caller), name, token, siblings))
 }
 
 fn copy(caller: Option<&Caller>, name: &Name, token: Option<Token>, siblings: &[Sibling]) -> Copy {
     let mut cell = Cell::new(newest(siblings), 0);
-    let gateway = caller.map(|caller| &caller.gateway).filter(|gateway| gateway.version().has_pages());
-    cell.trial = gateway.map(|gateway| Trial::on(Draft::new(gateway, name.clone(), token)));
+    let paging = caller.filter(|caller| caller.gateway.version().has_pages());
+    cell.trial = paging.map(|it| Trial::on(Draft::new(&it.gateway, name.clone(), token, it.shows_newest())));
     Copy { charged: Usage { peak_bytes: cell.bytes(), ..Usage::default() }, cell, token, may_be_stale: false }
 }

@@ -104,7 +104,7 @@ impl Caller {
         let id = |cursor| (self.bucket.name().to_owned(), blake3::hash(key), cursor);
         let ((reply, next), siblings) =
             scan.send(&self.bucket_for(Some(key)), key, names.get(&id(scan.cursor))).await?;
-        self.gateway.check_siblings(self.bucket.name(), siblings)?;
+        self.check_siblings(self.db, siblings)?;
         if let Some((cursor, name)) = next.filter(|(_, name)| name.len() <= KEY_BYTES_MAX) {
             names.insert(id(cursor), Bytes::copy_from_slice(&name), 1);
         }

@@ -40,7 +40,7 @@ impl Caller {
     pub(crate) async fn merge(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Result<Option<Reply>, Error> {
         let Some(level) = self.eventual_level() else { return Ok(None) };
         let read = self.read_outline(key, level).await?;
-        let mut cell = self.gateway.cell(self.bucket.name(), read.siblings())?;
+        let mut cell = self.cell(read.siblings())?;
         cell.is_hidden = read.is_hidden();
         let is_count = self.merges_counts() && cell.value().is_ok_and(|it| it.is_some_and(|it| integer(&it).is_ok()));
         let merges = cell.kind().is_some() || self.has_eventual_deletes();

@@ -223,23 +223,23 @@ impl Caller {
         if !self.gateway.recent.has(Some(key))
             && let Some(found) = self.direct_read(self.db, key).run(&self.gateway.node).await?
         {
-            self.gateway.check_siblings(self.bucket.name(), found.values)?;
+            self.check_siblings(self.db, found.values)?;
             let now_ms = found.body.expires_ms().map_or(0, |_| self.gateway.node.now_ms());
             return step(&mut Cell::new(found.body, now_ms), args);
         }
         let read = self.bucket_for(Some(key)).get(key).await?;
-        step(&mut self.gateway.cell(self.bucket.name(), read.siblings())?, args)
+        step(&mut self.cell(read.siblings())?, args)
     }
 
     async fn peek(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
-        let cell = |siblings: &[Sibling]| self.gateway.cell(self.bucket.name(), siblings);
+        let cell = |siblings: &[Sibling]| self.cell(siblings);
         peek(&self.bucket_for(Some(key)), key, cell, |cell| step(cell, args)).await
     }
 
     /// Sets `rest` if the reply is only the first page.
     async fn query(&self, asked: Asked, key: &Bytes, args: &[Bytes], rest: &mut Option<Rest>) -> Answer {
         let begun = asked?.begin(&self.bucket_for(Some(key)), key).await?;
-        self.gateway.check_siblings(self.bucket.name(), begun.siblings())?;
+        self.check_siblings(self.db, begun.siblings())?;
         let mut held = Vec::new();
         let (reply, more) = begun.streamed(args, |bytes| held.push(self.slot.hold(bytes))).await?;
         *rest = more;

@@ -25,6 +25,7 @@ pub(crate) struct Draft {
     name: (usize, Bytes),
     /// The version that the caller has read, with its own rights. Without one, the first step deletes the key.
     token: Option<Token>,
+    shows_newest: bool,
     pub(crate) copy: Option<quorate_server::Draft>,
     memory: Reservation,
     /// The failure that has made the draft's answers invalid, if any.
@@ -32,14 +33,15 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    pub(crate) fn new(gateway: &Arc<Gateway>, name: (usize, Bytes), token: Option<Token>) -> Self {
-        Self { gateway: Arc::clone(gateway), name, token, copy: None, memory: Reservation::default(), failure: None }
+    pub(crate) fn new(gateway: &Arc<Gateway>, name: (usize, Bytes), token: Option<Token>, shows_newest: bool) -> Self {
+        let gateway = Arc::clone(gateway);
+        Self { gateway, name, token, shows_newest, copy: None, memory: Reservation::default(), failure: None }
     }
 
     /// Returns a second draft of the same version. This draft must already have its private copy.
     pub(crate) fn fork(&self) -> Self {
         let copy = self.copy.as_ref().map(|copy| self.gateway.node.fork(copy));
-        Self { copy, ..Self::new(&self.gateway, self.name.clone(), self.token) }
+        Self { copy, ..Self::new(&self.gateway, self.name.clone(), self.token, self.shows_newest) }
     }
 
     /// Blocks the thread while pages are fetched.
@@ -66,7 +68,7 @@ impl Draft {
                     level,
                     seen: None,
                     micros_left: READ_MICROS,
-                    shows_newest: true,
+                    shows_newest: self.shows_newest,
                 });
                 let is_same =
                     |copy: &quorate_server::Draft| self.token.is_none() || self.token == copy.token.map(Token::from);

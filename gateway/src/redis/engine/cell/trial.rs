@@ -100,7 +100,7 @@ pub(crate) async fn run_remotely(
 ) -> Result<(Result<Reply, Error>, Token, Cell), Error> {
     let run_on = |read: &Read, trial| {
         let mut cell = Cell::new(newest(read.siblings()), now_ms);
-        (cell.is_hidden, cell.trial) = (read.is_hidden(), trial);
+        (cell.is_hidden, cell.siblings, cell.trial) = (read.is_hidden(), read.siblings().len(), trial);
         (run(&mut cell), read.token().expect("a linearizable read has a token"), cell)
     };
     let (mut read, mut rounds) = (bucket.query(key, Vec::new()).await?.read, 0..ROUNDS_MAX);
