@@ -1,11 +1,11 @@
 //! The program that `docs/manual/rust.md` shows, here so that it is compiled. To run it, start `quorate demo` in
 //! another terminal.
 
-use quorate_client::{Client, Level, Outcome, Resolver};
+use quorate_client::{Client, Level, Outcome};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let kv = Client::connect("127.0.0.1:7400,127.0.0.1:7401").await?.resolver(Resolver::newest());
+    let kv = Client::connect("127.0.0.1:7400,127.0.0.1:7401").await?;
     kv.put("cart:7", "bread").await?;
     let cart = kv.get("cart:7").at_level(Level::Quorum).await?.single()?;
     println!("{cart:?}");

@@ -7,9 +7,9 @@
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! use std::time::Duration;
-//! use quorate_client::{Client, Level, Resolver};
+//! use quorate_client::{Client, Level};
 //!
-//! let kv = Client::connect("127.0.0.1:7400,127.0.0.1:7401").await?.resolver(Resolver::newest());
+//! let kv = Client::connect("127.0.0.1:7400,127.0.0.1:7401").await?;
 //! kv.put("session:7", "kim").ttl(Duration::from_secs(1800)).await?;
 //! let user = kv.get("session:7").at_level(Level::One).await?.single()?;
 //! let visits = kv.incr("visits", 1).await?;
@@ -17,8 +17,8 @@
 //! # }
 //! ```
 //!
-//! Two puts of one key at the same time are both kept, as *siblings*, and [`Read::single`] then fails. There are two
-//! cures. A [`Resolver`] makes one value of siblings, as above. Or write at [`Level::Linearizable`], which leaves none.
+//! Two plain puts of one key at the same time leave one value. Two puts with a [context](Write::context) are both kept,
+//! as *siblings*, and [`Read::single`] then fails, unless a [`Resolver`] makes one value of them.
 //!
 //! # Choose a level
 //!
