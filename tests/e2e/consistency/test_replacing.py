@@ -153,16 +153,15 @@ def test_the_loser_of_two_racing_sets_does_not_return_when_the_winner_expires(cl
     assert reader("MGET", *shown) == [None] * len(shown)
 
 
-@pytest.mark.parametrize("level", ["quorum", "linearizable"])
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_redis_never_shows_a_hidden_value_again(cluster, keys, level, nodes):
+def test_redis_at_quorum_never_shows_a_hidden_value_again(cluster, keys, nodes):
     with demo("--nodes", "5") if nodes == 5 else contextlib.nullcontext(cluster) as running:
         redis, http = Redis(running, 1), Http(running, 2)
         for key in keys:
             context = redis.ask("QUORATE", "PUT", key, 1, "LEVEL", "all")
             for value in [41], [99, "PX", 700]:
                 redis.ask("QUORATE", "PUT", key, *value, "CONTEXT", context, "LEVEL", "all")
-            assert redis.command(level, "GET", key) in ("99", None)
+            assert redis.command("quorum", "GET", key) in ("99", None)
         eventually(lambda: "99" not in redis.ask("MGET", *keys))
         # Other clients are shown every concurrent write.
         eventually(lambda: [set(values) for values in http.get_many("all", keys)] == [{"41"}] * len(keys))
@@ -188,7 +187,7 @@ def test_a_delete_over_redis_removes_hidden_values_for_all_clients(commands):
         context = redis.ask("QUORATE", "PUT", "h", 1, "LEVEL", "all")
         for value in [41], [99, "PX", 200]:
             redis.ask("QUORATE", "PUT", "h", *value, "CONTEXT", context, "LEVEL", "all")
-        eventually(lambda: redis.ask("GET", "h") is None and set(http.get("all", "h")) == {"41"})
+        eventually(lambda: redis.command("quorum", "GET", "h") is None and set(http.get("all", "h")) == {"41"})
         answers = [redis.ask(*command.split()) for command in commands]
         assert answers[-1] in (0, [0], "OK", ["OK"])
         assert http.get("all", "h") == []

@@ -112,7 +112,7 @@ class Http:
         return results
 
     def get(self, level, key):
-        response, text = self.ask("GET", f"kv/default/{key}?level={level}")
+        response, text = self.ask("GET", f"kv/default/{key}?level={level}&siblings=true")
         return values_of(json.loads(text)) if response.status == 300 else [text] * (response.status == 200)
 
     def get_many(self, level, keys):

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_client::{Bucket, Client, FeedEvent, Read, Resolver, TransactionError, Update};
+use quorate_client::{Bucket, Client, Expect, FeedEvent, Read, Resolver, TransactionError, Update};
 
 use crate::support::cluster::{TestCluster, spec};
 use crate::support::wait::PATIENCE;
@@ -53,5 +53,26 @@ async fn every_read_uses_the_resolver_of_its_client_or_bucket() -> Tested {
     assert_eq!(count.get("cart").await?.single()?.as_deref(), Some(&b"2"[..]));
     let of_other_type = plain.resolver(Resolver::merge_json(|texts: Vec<String>| texts.concat()));
     assert!(of_other_type.get("cart").await?.single().is_err(), "no value is dropped");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_compare_and_set_with_the_value_of_the_resolver_succeeds() -> Tested {
+    let cluster = TestCluster::start(spec(3)).await;
+    let plain = cluster.client().await.default_bucket();
+    for (key, items) in [("bytes", [1]), ("bytes", [2]), ("typed", [1]), ("typed", [2])] {
+        plain.put_json(key, &items).concurrent().at_level(quorate_client::Level::All).await?;
+    }
+    let carts = plain.clone().resolver(Resolver::merge_json(|all: Vec<Vec<u32>>| all.concat()));
+    let swap =
+        async |bucket: &Bucket, expected: &str| bucket.cas("bytes").expect(Expect::value(expected)).set("[]").await;
+    assert!(!swap(&plain, "[1,2]").await?.is_applied() && !swap(&carts, "[2]").await?.is_applied());
+    assert!(swap(&carts, "[1,2]").await?.is_applied());
+    assert_eq!(plain.get("bytes").await?.single()?.as_deref(), Some(&b"[]"[..]));
+
+    let typed = plain.json::<Vec<u32>>().resolve_all_with(|all| all.concat());
+    assert!(!typed.cas("typed", Expect::value("[2]"), None).await?.is_applied());
+    assert!(typed.cas("typed", Expect::value("[1,2]"), None).await?.is_applied());
+    assert_eq!(typed.get("typed").await?, None);
     Ok(())
 }

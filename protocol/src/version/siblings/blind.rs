@@ -55,3 +55,53 @@ impl Content {
 fn is_overwritten(dot: Dot, version: &Version, newer: Option<Stamp>) -> bool {
     version.is_blind && version.value().is_some() && Some((version.hlc, dot)) < newer
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use proptest::prelude::*;
+    use quorate_ring::NodeId;
+
+    use crate::ids::KeyEpoch;
+    use crate::version::context::{Actor, Context};
+    use crate::version::hlc::Hlc;
+    use crate::{Body, Dot, Siblings, Version};
+
+    /// A put that has seen nothing, by `node`. Its value is that number.
+    fn put(node: u8, stamp: u64, is_blind: bool, expires_ms: Option<u64>) -> Siblings {
+        let dot = Dot { actor: Actor::Node { node: NodeId(node.into()), epoch: KeyEpoch(1) }, n: 1 };
+        let body = Body::until(Bytes::from(vec![node]), expires_ms);
+        Siblings::delta(Context::empty(), dot, Version { body, hlc: Hlc(stamp), op: None, is_blind })
+    }
+
+    fn shown(siblings: &Siblings) -> Vec<u8> {
+        let mut values: Vec<u8> = siblings.visible().iter().filter_map(|(_, it)| Some(it.value()?[0])).collect();
+        values.sort_unstable();
+        values
+    }
+
+    proptest! {
+        #[test]
+        fn readers_get_the_latest_blind_put_and_every_other_write(
+            puts in prop::collection::vec((0..4u64, any::<bool>()), 1..6),
+            order in Just(Vec::from_iter(0..6usize)).prop_shuffle(),
+        ) {
+            let puts: Vec<_> = (0u8..).zip(puts).map(|(node, (stamp, is_blind))| (stamp, node, is_blind)).collect();
+            let arriving = order.iter().filter_map(|index| puts.get(*index));
+            let merged = arriving.fold(Siblings::empty(), |all, it| all.merged(&put(it.1, it.0, it.2, None)));
+            let latest = puts.iter().filter(|it| it.2).max();
+            let expected: Vec<u8> = puts.iter().filter(|it| !it.2 || Some(*it) == latest).map(|it| it.1).collect();
+            prop_assert_eq!(shown(&merged), expected);
+            prop_assert_eq!(shown(&merged.with_overwritten()).len(), puts.len());
+        }
+    }
+
+    #[test]
+    fn an_overwritten_value_does_not_return_when_the_winner_expires() {
+        let mut siblings = put(1, 10, true, None).merged(&put(2, 20, true, Some(500))).merged(&put(3, 5, false, None));
+        assert_eq!(shown(&siblings), [2, 3]);
+        siblings.expire(501);
+        assert_eq!(shown(&siblings), [3]);
+        assert_eq!(shown(&siblings.merged(&put(1, 10, true, None))), [3], "a late copy changes nothing");
+    }
+}
