@@ -6,7 +6,8 @@
 //! - *Nothing of the future*: an acknowledged write or delete covered nothing whose write was called after it had
 //!   returned.
 //! - *Nothing unseen*: a write made with the context of an answer covers what that answer showed, and what that had
-//!   replaced, and nothing else. [`Detail::shown`](crate::history::Detail::shown) says what the answer had shown.
+//!   replaced or overwritten, and nothing else. [`Detail::shown`](crate::history::Detail::shown) says what the answer
+//!   had shown.
 //!
 //! A history lists the values that all attempts of a write have covered. A blind retry at a strict level supersedes its
 //! earlier attempts. So a context may cover the value of a retried write without having shown it, and two retried
@@ -21,12 +22,12 @@
 //!
 //! Source: Tarjan, Depth-First Search and Linear Graph Algorithms (1972).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::finding::{Judgement, Violation, op};
 use crate::history::{Action, History, KeyId, Nanos, Outcome, ValueId};
 use crate::level::{reads_before_writing, split_session};
-use crate::replacement::replaces_all;
+use crate::replacement::{is_blind_put, replaces_all};
 
 /// The values that one write covered.
 struct Covers<'a> {
@@ -203,6 +204,9 @@ fn unseen(history: &History, of_key: &[Covers<'_>], silent_since: Option<Nanos>)
             by.entry(*covered).or_default().push(covers.write);
         }
     }
+    let is_blind =
+        |it: &&Covers<'_>| history.hides_overwritten() && is_blind_put(history, &history.operations[it.write]);
+    let blind: BTreeSet<ValueId> = of_key.iter().filter(is_blind).filter_map(|covers| covers.value).collect();
     let mut violations = Vec::new();
     for covers in of_key {
         let detail = history.operations[covers.write].detail.as_ref();
@@ -212,7 +216,10 @@ fn unseen(history: &History, of_key: &[Covers<'_>], silent_since: Option<Nanos>)
             continue;
         }
         let explains = |other: &usize| *other != covers.write && history.operations[*other].call < end;
-        let is_unseen = |covered: &&ValueId| shown.binary_search(covered).is_err() && !by[covered].iter().any(explains);
+        let shows_blind = shown.iter().any(|value| blind.contains(value));
+        let is_shown =
+            |covered: &ValueId| shown.binary_search(covered).is_ok() || (shows_blind && blind.contains(covered));
+        let is_unseen = |covered: &&ValueId| !is_shown(covered) && !by[covered].iter().any(explains);
         if let Some(covered) = covers.covers.iter().find(is_unseen) {
             let (write, covered) = (op(history, covers.write), history.names.value_text(*covered));
             let words = format!("{write} replaced {covered}, which its client had not been shown");

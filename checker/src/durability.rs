@@ -56,7 +56,7 @@ fn held(key: &KeyHistory<'_>, quiet: Option<Nanos>) -> Option<Vec<ValueId>> {
 fn check_key(key: &KeyHistory<'_>, held: &[ValueId], allow: &Allowances<'_>, judgement: &mut Judgement) {
     let lineage = Lineage::new(key);
     let (live, opaque) = lineage.resolve(held);
-    let replaceable = lineage.replaceable(&live, allow.vanished);
+    let replaceable = lineage.replaceable(&live, key.history.finals.is_empty(), allow.vanished);
     let mut shown: Vec<Option<usize>> = vec![None; lineage.writes.len()];
     for read in &lineage.reads {
         for node in lineage.shown(read) {

@@ -242,6 +242,22 @@ pub struct History {
     pub names: Names,
 }
 
+impl History {
+    /// Whether the store shows only one of the values that concurrent blind puts have left.
+    pub(crate) fn has_plain_values(&self) -> bool {
+        self.header.get("cluster_version").and_then(serde_json::Value::as_u64).is_none_or(|version| version >= 22)
+    }
+
+    /// Whether a read may lack a live value, because a blind put has overwritten that value. A recorder that sees into
+    /// the replicas can list those values too, and says so with `lists_overwritten`.
+    pub(crate) fn hides_overwritten(&self) -> bool {
+        self.has_plain_values() && self.header.get(LISTS_OVERWRITTEN) != Some(&true.into())
+    }
+}
+
+/// The member of a header which says that reads list the values that blind puts have overwritten.
+pub const LISTS_OVERWRITTEN: &str = "lists_overwritten";
+
 /// The table of interned names: the text of each key, value and word id.
 #[derive(Clone, Debug, Default)]
 pub struct Names {

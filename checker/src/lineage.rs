@@ -9,7 +9,8 @@
 //! - [`Model::Listed`]: every write and delete says what it covered. Then the causal order is known. A result may lack
 //!   `v` only if `v` is covered, directly or through others, by a value in the result or by a delete called before the
 //!   read ended. (Why: what hides a version is the context of a later one. That later one is itself live, deleted, or
-//!   hidden by a third.)
+//!   hidden by a third.) A result with the value of a blind put may also lack every blind put that has not covered
+//!   that value, and what such a put covered: clocks choose among blind puts.
 //! - [`Model::Open`]: siblings occur, but some write does not say what it covered. It may have covered everything that
 //!   was called before it returned. So a result may lack `v` unless every value in it, and every delete called before
 //!   the read ended, returned before `v` was called.
@@ -29,6 +30,7 @@
 mod build;
 mod graph;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use self::build::Writers;
@@ -60,6 +62,8 @@ pub(crate) struct Node {
     pub(crate) acked: bool,
     /// Whether other operations wrote the same value.
     pub(crate) twin: bool,
+    /// Whether the write is a blind put whose value a read may lack beside that of another blind put.
+    is_blind: bool,
 }
 
 /// A read with a result. On a register, a failed cas that says what it saw counts as a read.
@@ -95,6 +99,7 @@ pub(crate) struct Lineage {
     pub(crate) reads: Vec<Reading>,
     shown: Vec<u32>,
     covers: Ragged,
+    coverers: Coverers,
     writers: Vec<(ValueId, Writer)>,
     /// For each node, in the model `Listed`: the call time of the first delete that may have removed the node's value.
     removed: Vec<Nanos>,
@@ -117,6 +122,7 @@ impl Lineage {
             writes,
             reads: Vec::new(),
             shown: Vec::new(),
+            coverers: Coverers(covers.inverse()),
             covers,
             writers: writers.entries.iter().map(|entry| (entry.value, entry.writer)).collect(),
         };
@@ -207,9 +213,29 @@ impl Lineage {
             return true;
         }
         match self.model {
-            Model::Listed => self.removed_by(node, read.end) || walker.reaches(self, shown, node),
+            Model::Listed => {
+                self.removed_by(node, read.end)
+                    || walker.reaches(self, shown, node)
+                    || self.may_be_overwritten(walker, (shown, read.end), node)
+            }
             Model::Register | Model::Open => Some(self.node(node).call) <= self.horizon(read),
         }
+    }
+
+    /// Whether a blind put among `shown` may have overwritten `node`, or a write that had covered `node` by `time`.
+    fn may_be_overwritten(&self, walker: &mut Walker, (shown, time): (&[u32], Nanos), node: u32) -> bool {
+        let Some(winner) = shown.iter().copied().find(|it| self.node(*it).is_blind) else { return false };
+        let (mut stack, mut met) = (vec![node], BTreeSet::new());
+        while let Some(node) = stack.pop() {
+            if self.node(node).call > time || !met.insert(node) || walker.reaches(self, &[node], winner) {
+                continue;
+            }
+            if self.node(node).is_blind {
+                return true;
+            }
+            stack.extend(self.coverers.of(node));
+        }
+        false
     }
 
     /// Whether a delete called by `time` may have removed `node`, in the model `Listed`.
@@ -238,8 +264,9 @@ impl Lineage {
         before.checked_sub(1).map(|last| self.removals[last].1)
     }
 
-    /// Marks the writes that a set of live values and all deletes may have replaced.
-    pub(crate) fn replaceable(&self, live: &[u32], vanished: &dyn Fn(usize) -> bool) -> Vec<bool> {
+    /// Marks the writes that a set of live values and all deletes may have replaced. If `live` is the result of a read,
+    /// that includes the writes that it may have overwritten.
+    pub(crate) fn replaceable(&self, live: &[u32], is_read: bool, vanished: &dyn Fn(usize) -> bool) -> Vec<bool> {
         let root = |node: &u32| {
             self.node(*node).value.is_none() || vanished(self.node(*node).op) || live.binary_search(node).is_ok()
         };
@@ -247,6 +274,10 @@ impl Lineage {
         if self.model == Model::Listed {
             let mut marked = vec![false; self.writes.len()];
             self.descend(roots, |node| !std::mem::replace(&mut marked[node as usize], true));
+            let mut walker = Walker::new(self);
+            for (node, is_marked) in self.nodes().zip(&mut marked).filter(|_| is_read) {
+                *is_marked = *is_marked || self.may_be_overwritten(&mut walker, (live, NEVER), node);
+            }
             return marked;
         }
         let horizon = roots.map(|root| self.node(root).end).max();
@@ -262,8 +293,8 @@ impl Lineage {
     }
 
     /// Returns the inverse of the covers relation: for each write, the writes that covered it.
-    pub(crate) fn coverers(&self) -> Coverers {
-        Coverers(self.covers.inverse())
+    pub(crate) fn coverers(&self) -> &Coverers {
+        &self.coverers
     }
 }
 

@@ -12,8 +12,8 @@
 //! - *Upon the return of a write with a context*: only those of them are dead that it was `shown`.
 //! - *Upon a read, or the condition of a cas*: each value, or the absence, needs a write that was not dead at the call.
 //!
-//! **Exempt** writes never die and replace nothing: those outside the class, with an unknown outcome, vanished, or called
-//! before the cluster had version 20. So are, below version 22, those retried with a context and the
+//! **Exempt** writes never die and replace nothing: those outside the class, with an unknown outcome, vanished, or
+//! called before the cluster had version 20. So are, below version 22, those retried with a context and the
 //! `forgotten_retries`. From 22 on, the latter replace nothing but do die.
 //!
 //! A *case* is a read or cas that was called when something was dead. O(n log n) for each class.
@@ -258,6 +258,11 @@ fn writes<'a>(key: &KeyHistory<'a>) -> impl Iterator<Item = (usize, &'a Operatio
 pub(crate) fn replaces_all(history: &History, write: &Operation) -> bool {
     let has_context = write.detail.as_ref().is_some_and(|detail| detail.context || detail.shown.is_some());
     !has_context || Promise::of(history, write) == Promise::Linearizable
+}
+
+/// Whether an operation is a put without a context or a condition.
+pub(crate) fn is_blind_put(history: &History, write: &Operation) -> bool {
+    matches!(write.action, Action::Write { .. }) && replaces_all(history, write)
 }
 
 /// Returns the values that a read or a cas found.

@@ -160,7 +160,7 @@ fn check_view(
 ) {
     let (live, opaque) = lineage.resolve(&view.live);
     let is_live = |node: u32| live.binary_search(&node).is_ok();
-    let replaceable = lineage.replaceable(&live, allow.vanished);
+    let replaceable = lineage.replaceable(&live, matches!(view.place, SeenAt::Read(_)), allow.vanished);
     let replaced = replaced(lineage, shown, &live, allow);
     for node in lineage.nodes() {
         let write = lineage.node(node);

@@ -150,7 +150,7 @@ pub fn measure(history: &History, mut visit: impl FnMut(usize, Option<Staleness>
 /// Finds the writes that are newer than a read's result.
 struct Newer<'a> {
     lineage: &'a Lineage,
-    coverers: Option<Coverers>,
+    coverers: Option<&'a Coverers>,
     stamps: Vec<u32>,
     stamp: u32,
 }

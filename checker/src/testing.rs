@@ -16,7 +16,8 @@ pub(crate) struct Script {
 
 impl Script {
     pub(crate) fn new() -> Self {
-        Script { history: History::default(), key: "k".to_owned(), level: None }
+        let header = [(crate::history::LISTS_OVERWRITTEN.to_owned(), true.into())].into();
+        Script { history: History { header, ..History::default() }, key: "k".to_owned(), level: None }
     }
 
     pub(crate) fn key(&mut self, key: &str) {

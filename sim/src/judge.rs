@@ -9,7 +9,7 @@ mod lock;
 use std::collections::BTreeSet;
 use std::fmt;
 
-use quorate_checker::history::{Action, History, KeyId, Nanos, Operation, Outcome};
+use quorate_checker::history::{Action, History, KeyId, LISTS_OVERWRITTEN, Nanos, Operation, Outcome};
 use quorate_checker::promises::{self, Facts};
 use quorate_checker::{finding, once};
 use serde::Serialize;
@@ -137,6 +137,7 @@ pub(crate) struct Judged {
 pub(crate) fn judge(options: &Options, recorder: &mut Recorder, quiet: Nanos) -> Judged {
     recorder.find_repeated();
     let expired = expiry::judge(recorder);
+    recorder.history.header.insert(LISTS_OVERWRITTEN.to_owned(), true.into());
     let facts = Facts {
         replicas: Some(options.replicas),
         quiet: Some(quiet),

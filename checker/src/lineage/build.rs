@@ -4,6 +4,7 @@ use super::graph::Ragged;
 use super::{Model, NEVER, Node, Writer};
 use crate::by_key::KeyHistory;
 use crate::history::{Action, Operation, Outcome, Seen, ValueId};
+use crate::replacement::is_blind_put;
 
 /// The values of a key and who wrote them, ascending, while a lineage is built.
 pub(super) struct Writers {
@@ -68,7 +69,7 @@ impl Writers {
 }
 
 pub(super) fn nodes(key: &KeyHistory<'_>, writers: &mut Writers) -> Vec<Node> {
-    let mut writes = Vec::new();
+    let (mut writes, hides_overwritten) = (Vec::new(), key.history.hides_overwritten());
     for (op, operation) in key.operations() {
         if operation.outcome == Outcome::Fail || matches!(operation.action, Action::Read { .. }) {
             continue;
@@ -86,8 +87,9 @@ pub(super) fn nodes(key: &KeyHistory<'_>, writers: &mut Writers) -> Vec<Node> {
                 entry.writer = Writer::Node(u32::try_from(writes.len()).expect("node numbers fit"));
             }
         }
+        let is_blind = hides_overwritten && is_blind_put(key.history, operation);
         let end = if acked { operation.end.unwrap_or(NEVER) } else { NEVER };
-        writes.push(Node { op, call: operation.call, end, value, acked, twin });
+        writes.push(Node { op, call: operation.call, end, value, acked, twin, is_blind });
     }
     writes
 }

@@ -52,6 +52,7 @@ impl Ragged {
 }
 
 /// For each write, the writes known to have covered it.
+#[derive(Debug)]
 pub(crate) struct Coverers(pub(super) Ragged);
 
 impl Coverers {

@@ -324,3 +324,20 @@ fn broken_store_is_judged_as_by_the_definition() {
     }
     assert!(broken > 1_000, "{broken}");
 }
+
+#[test]
+fn a_read_may_lack_a_blind_put_only_beside_a_blind_put_that_it_has_not_replaced() {
+    let is_missed = |covers: &[&str], with_context: Option<usize>| {
+        let mut script = Script::new();
+        script.history.header.clear();
+        script.put(1, "a", &[], 0, 1);
+        script.put(2, "b", covers, 0, 3);
+        if let Some(index) = with_context {
+            script.history.operations[index].detail.as_mut().expect("it says what it covers").context = true;
+        }
+        script.read(3, &["a"], 4, 5);
+        found(&script, QUORUM).iter().any(|(kind, _)| *kind == "acknowledged-write-missed")
+    };
+    assert!(!is_missed(&[], None));
+    assert!(is_missed(&["a"], None) && is_missed(&[], Some(0)) && is_missed(&[], Some(1)));
+}

@@ -60,17 +60,21 @@ fn operations_that_touch_are_concurrent() {
 }
 
 #[test]
-fn a_retry_is_exempt_only_if_forgotten_or_with_a_context() {
+fn a_retry_is_exempt_only_if_forgotten_or_below_version_22_with_a_context() {
+    let old = Facts { cluster_version: Some(21), ..Facts::default() };
     for index in [0, 1] {
         let mut script = siblings(["quorum"; 3]);
         detail(&mut script, index).attempts = Some(1);
         assert_eq!(kinds(&script), ["write-not-replaced"]);
-        assert_eq!(judged(&script, &Facts { forgotten_retries: [index].into(), ..Facts::default() }), []);
+        assert_eq!(judged(&script, &Facts { forgotten_retries: [index].into(), ..old.clone() }), []);
+        let forgotten = judged(&script, &Facts { forgotten_retries: [index].into(), ..Facts::default() });
+        assert_eq!(forgotten.is_empty(), index == 1, "it replaces nothing, but it must be replaced");
         assert_eq!(judged(&script, &Facts { vanished: [index].into(), disks_lost: 2, ..Facts::default() }), []);
         script.history.header.insert("forgotten_retries".to_owned(), "all".into());
         assert_eq!(Facts::of(&script.history, None).forgotten_retries, [index].into());
         detail(&mut script, index).shown = Some(script.values(&["a"]));
-        assert!(kinds(&script).is_empty());
+        assert_eq!(judged(&script, &old), []);
+        assert_eq!(judged(&script, &Facts::default()).len(), 1);
     }
 }
 

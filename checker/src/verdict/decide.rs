@@ -8,7 +8,7 @@ use crate::by_key::{ByKey, KeyHistory};
 use crate::history::{Action, History, KeyId, Operation, Outcome, ValueId};
 use crate::level::{Promise, reads_before_writing, split_session};
 use crate::register::{Checker, Exact};
-use crate::replacement::replaces_all;
+use crate::replacement::is_blind_put;
 use crate::search::{Answer, Budget, Exhausted, Specification, Task, noticed, search, shrink};
 use crate::specification::multi_value::{MultiValue, MultiValueOperation};
 use crate::specification::register::{Held, Register, RegisterOperation};
@@ -128,8 +128,9 @@ impl Key<'_> {
             };
             tasks.extend(self.eventual_tries(operation, covered).map(|task| (at, task)));
         }
-        let puts = self.operations().filter(|(_, it)| matches!(it.action, Action::Write { .. }));
-        let blind = puts.filter(|(_, it)| replaces_all(self.history, it)).filter_map(|(_, it)| it.action.written());
+        let puts =
+            self.operations().filter(|(_, it)| self.history.has_plain_values() && is_blind_put(self.history, it));
+        let blind = puts.filter_map(|(_, it)| it.action.written());
         match ambiguous_cover(&tasks) {
             Some(write) => Verdict::Undecided(Undecided::CoversAmbiguous { write }),
             None => self.decide(&MultiValue { blind: blind.collect() }, only_noticed(tasks), budget),

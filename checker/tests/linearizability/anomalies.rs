@@ -282,6 +282,11 @@ fn a_lost_sibling() {
     };
     let mut script = Script::default();
     puts(&mut script);
+    script.read(3, "v2", 160, 170);
+    let overall = check_promises(&script.history, &Limits::default()).overall();
+    assert_eq!(overall, Overall::Linearizable, "from version 22 on, one blind put overwrites the other");
+    let mut script = Script::with_all_siblings();
+    puts(&mut script);
     script.read(3, "v1 v2", 140, 150).read(3, "v2", 160, 170);
     let report = check_promises(&script.history, &Limits::default());
     let violation = report.violations().next().expect("a sibling is lost");

@@ -164,7 +164,7 @@ fn extend(events: &[Event<'_>], left: &mut [bool], key: &Key) -> bool {
 /// A history of one key that was executed, with answers that were perhaps spoiled, and times that were perhaps
 /// exchanged.
 fn history(random: &mut Random) -> History {
-    let mut script = Script::default();
+    let mut script = Script::with_all_siblings();
     let mut live: Vec<ValueId> = Vec::new();
     let mut old: Vec<ValueId> = Vec::new();
     let mut again: Option<ValueId> = None;
@@ -364,7 +364,7 @@ fn a_weak_blind_put_that_is_tried_again_replaces_nothing() {
 #[test]
 fn each_try_of_a_strict_blind_put_may_replace_something_else() {
     for (level, expected) in [("quorum", Overall::Linearizable), ("one", Overall::Violation)] {
-        let mut script = Script::default();
+        let mut script = Script::with_all_siblings();
         script.write(1, "x", 0, 1).at("linearizable").write(2, "a", 2, 200).at(level).covers("x y").dots("1@n1 1@n2");
         script.read(3, "a", 10, 20).at("linearizable").write(1, "y", 30, 40).at("quorum").covers("x");
         script.read(3, "a y", 50, 60).at("linearizable").read(3, "a", 70, 80).at("linearizable");
@@ -410,7 +410,7 @@ fn siblings_are_resolved_by_cas_once() {
 /// The search is for short histories: where too many writes may still come, it says that it does not know.
 #[test]
 fn too_many_open_eventual_writes_are_undecided() {
-    let mut script = Script::default();
+    let mut script = Script::with_all_siblings();
     for number in 0..24 {
         script.write(number, &format!("v{number}"), 0, 10).at("one").covers("");
     }

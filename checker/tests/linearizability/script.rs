@@ -9,6 +9,12 @@ pub(crate) struct Script {
 }
 
 impl Script {
+    /// A history of a cluster at version 21, whose reads show every concurrent blind put.
+    pub(crate) fn with_all_siblings() -> Self {
+        let header = [("cluster_version".to_owned(), 21.into())].into();
+        Self { history: History { header, ..History::default() } }
+    }
+
     pub(crate) fn value(&mut self, text: &str) -> ValueId {
         self.history.names.value(text)
     }
