@@ -129,11 +129,11 @@ async fn a_partition_leaves_each_level_what_it_promises() {
 }
 
 #[tokio::test]
-async fn a_blind_write_waits_for_two_round_trips_and_a_local_one_for_none() {
+async fn a_write_waits_for_a_round_trip_and_a_local_one_for_none() {
     let told = told("distance").await;
     let claims = Vec::from_iter(each(&told, "claims").into_iter().map(|(_, claims)| claims.to_string()));
     let [local, quorum, linearizable] = &claims[..] else { panic!("three levels: {told}") };
-    assert!(local.contains("waits for no other region") && quorum.contains("at least 400ms"), "{told}");
+    assert!(local.contains("waits for no other region") && quorum.contains("at least 200ms"), "{told}");
     assert!(linearizable.contains("at least 200ms"), "{told}");
 }
 

@@ -46,12 +46,12 @@ const TWO_PHASE_COMMIT: Words = Words {
 };
 
 const BLIND_WRITE: Words = Words {
-    scene: "x is 0 everywhere, and messages from n1 to n3 are lost. A writes 1 through n1. When that is done, B writes \
-        2 through n3, and R reads. Then A and B write 3 and 4 at the same time, and R reads again. All writes are \
-        blind: none has the context of a read.",
-    moral: "At r2w2 a write replaces only what its coordinator holds: n3 had missed 1, so 1 stayed beside 2. At quorum \
-        n3 first read a majority, learnt of 1 from n2, and replaced it. For that further round trip, operations that \
-        do not overlap behave as on a map. Writes that overlap still become siblings, so quorum is not linearizable. \
+    scene: "x is 0 everywhere, and messages from n1 to n3 are lost. A replaces 0 by 1 through n1. When that is done, B \
+        puts 2 through n3, blindly: without the context of a read. R reads. Then A and B replace what R has read by 3 \
+        and 4, at the same time, and R reads again.",
+    moral: "At r2w2 a blind write replaces only what its coordinator holds: n3 had missed 1, so 1 stayed beside 2. At \
+        quorum n3 first read a majority, learnt of 1 from n2, and replaced it. So operations that do not overlap \
+        behave as on a map. Writes with a context that overlap still become siblings, so quorum is not linearizable. \
         linearizable puts those in one order too, and keeps the last.",
     read_on: "DDIA chapter 9, \"linearizability and quorums\"; docs/manual/levels.md",
 };
@@ -70,11 +70,10 @@ const DISTANCE: Words = Words {
     scene: "n1, n2 and n3 are in three regions. A, beside n1, writes x and reads it three times. The round trip \
         between the regions grows from 20 ms to 80 ms and 200 ms.",
     moral: "local_quorum waits only for its own region, so distance costs it nothing; the other regions get the \
-        write half a round trip later, and are stale until then. quorum needs a second region: one round trip for a \
-        read, and two for a blind write, which reads first (a write with a context takes one). A linearizable write \
-        takes one with three copies, and two with more copies or beside other writers. This price is paid on every \
-        operation, also when nothing is broken. To avoid it, keep a majority of the copies in the region of the \
-        clients.",
+        write half a round trip later, and are stale until then. quorum and linearizable need a second region. With \
+        three copies, a read or a write takes one round trip at both levels. A write takes two with more copies, or \
+        beside other writers. This price is paid on every operation, also when nothing is broken. To avoid it, keep a \
+        majority of the copies in the region of the clients.",
     read_on: "DDIA chapter 9, \"linearizability and network delays\"; docs/manual/regions.md",
 };
 

@@ -1,4 +1,4 @@
-//! Blind writes: two in a row, and then two at once.
+//! A blind write after another write, and then two writes at once. All but the write of 2 have a context.
 //!
 //! ```text
 //! A  via n1   [write 1]                       [write 3]
@@ -20,6 +20,7 @@ use quorate_client::Level;
 use tokio::time::sleep;
 
 use super::StoryError;
+use super::actor::Actor;
 use super::record::{Claim, Ending, Run};
 use super::stage::{N1, N2, N3, Stage};
 
@@ -33,11 +34,17 @@ pub(super) async fn play(stage: &mut Stage, level: Level) -> Result<Run, StoryEr
     let (a, b, reader) = (stage.client("A", &key, N1), stage.client("B", &key, N3), stage.client("R", &key, N2));
     stage.watch(&key);
     a.write(level, "0").await;
+    let before = a.read(level).await;
     stage.until_all_hold("0").await?;
     let begin = stage.curtain().await;
 
+    // A linearizable write takes no context.
+    let is_ordered = level == Level::Linearizable;
+    let edit = async |writer: &Actor, value, read| {
+        if is_ordered { writer.write(level, value).await } else { writer.replace(level, value, read).await }
+    };
     stage.cut(N1, N3).await?;
-    let first = a.write(level, "1").await;
+    let first = edit(&a, "1", &before).await;
     sleep(BETWEEN).await;
     let second = b.write(level, "2").await;
     sleep(BETWEEN).await;
@@ -47,13 +54,12 @@ pub(super) async fn play(stage: &mut Stage, level: Level) -> Result<Run, StoryEr
 
     stage.slow(N1, LATE).await?;
     stage.slow(N3, LATE).await?;
-    let (third, fourth) = tokio::join!(a.write(level, "3"), b.write(level, "4"));
+    let (third, fourth) = tokio::join!(edit(&a, "3", &after_sequence), edit(&b, "4", &after_sequence));
     stage.heal().await?;
     sleep(BETWEEN).await;
     let after_overlap = reader.read(level).await;
 
     let shows = |at, values: &[&str]| Claim::Shows { at, values: values.iter().map(|it| (*it).to_owned()).collect() };
-    let is_ordered = level == Level::Linearizable;
     let mut claims = Vec::from([first, second, third, fourth].map(|it| Claim::Ends { at: it.at, ending: Ending::Ok }));
     claims.extend([
         shows(after_sequence.at, if level.is_strict() { &["2"] } else { &["1", "2"] }),

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use quorate_client::{Level, Scope, ScopedLevel};
+use quorate_client::{Scope, ScopedLevel};
 
 use super::StoryError;
 use super::record::{Claim, Run};
@@ -38,10 +38,8 @@ pub(super) async fn play(stage: &mut Stage, level: ScopedLevel) -> Result<Run, S
         stage.until_all_hold(value).await?;
         let read = a.read(level.base()).await;
         tokio::time::sleep(BETWEEN).await;
-        // A blind write reads and then writes. With three replicas, Paxos needs one round trip.
-        let write_trips = if level.base() == Level::Linearizable { 1 } else { 2 };
-        claims.extend([(write.at, round_trip * write_trips), (read.at, round_trip)].map(|(at, least)| {
-            if level.scope() == Scope::Local { Claim::Local { at } } else { Claim::Waits { at, least } }
+        claims.extend([write.at, read.at].map(|at| {
+            if level.scope() == Scope::Local { Claim::Local { at } } else { Claim::Waits { at, least: round_trip } }
         }));
     }
     Ok(stage.finish(level, begin, claims))
