@@ -1,7 +1,7 @@
 //! The worlds as a model for stateright, and how one is explored.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use quorate_protocol::notes::Mark;
@@ -20,7 +20,7 @@ use crate::world::{Envelope, Origin, Stage, Step, World, ballot_of, learnt};
 pub(crate) struct Chain {
     scenario: Scenario,
     /// One bit for each mark that was made anywhere.
-    marks: Arc<AtomicU64>,
+    marks: Arc<[AtomicBool]>,
     /// One bit for each operation that was answered anywhere.
     answered: Arc<AtomicU64>,
     /// Asked more often than anything else.
@@ -64,10 +64,7 @@ impl Model for Chain {
         if !taken.take(step) {
             return None;
         }
-        let made = taken.marks.iter().fold(0, |made, mark| made | 1 << *mark as u64);
-        if made != 0 {
-            self.marks.fetch_or(made, Ordering::Relaxed);
-        }
+        taken.marks.iter().for_each(|mark| self.marks[*mark as usize].store(true, Ordering::Relaxed));
         let over = taken.world.operations.iter().enumerate().filter(|(_, operation)| operation.stage == Stage::Over);
         self.answered.fetch_or(over.fold(0, |set, (at, _)| set | 1 << at), Ordering::Relaxed);
         if self.scenario.purges {
@@ -89,7 +86,8 @@ impl Model for Chain {
 
 impl Chain {
     fn of(scenario: &Scenario) -> Self {
-        Self { scenario: scenario.clone(), marks: Arc::default(), answered: Arc::default(), vain: Arc::default() }
+        let marks = Mark::ALL.iter().map(|_| AtomicBool::new(false)).collect();
+        Self { scenario: scenario.clone(), marks, answered: Arc::default(), vain: Arc::default() }
     }
 
     fn is_in_vain(&self, world: &World, message: &Shared<Envelope>, answered: bool) -> bool {
@@ -171,12 +169,12 @@ fn explored(checker: &impl Checker<Chain>, seen: &Chain) -> Explored {
         let rule = path.last_state().broken.expect("the property says so");
         (rule, path.into_actions())
     });
-    let (marks, answered) = (seen.marks.load(Ordering::Relaxed), seen.answered.load(Ordering::Relaxed));
+    let answered = seen.answered.load(Ordering::Relaxed);
     Explored {
         states: checker.unique_state_count(),
         depth: checker.max_depth(),
         broken,
         answered: (0..64).filter(|at| answered >> at & 1 == 1).collect(),
-        marks: Mark::ALL.iter().copied().filter(|mark| marks >> *mark as u64 & 1 == 1).collect(),
+        marks: Mark::ALL.iter().copied().filter(|mark| seen.marks[*mark as usize].load(Ordering::Relaxed)).collect(),
     }
 }

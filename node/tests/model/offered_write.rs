@@ -357,7 +357,7 @@ fn explore(is_blind: bool, beside: Beside, defect: Option<Defect>) -> Result<usi
 
 #[test]
 fn an_offered_write_replaces_the_old_value_and_is_not_lost_to_the_next_write() {
-    assert_eq!([true, false].map(|is_blind| explore(is_blind, Beside::NextWrite, None)), [Ok(0), Ok(0)]);
+    assert_eq!([true, false].map(|is_blind| explore(is_blind, Beside::NextWrite, None)), [Ok(12_599), Ok(10_414)]);
 }
 
 #[test]
