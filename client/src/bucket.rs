@@ -339,8 +339,8 @@ impl Bucket {
         Ok(self.settings.level_of_commands(&info, &snapshot.regions) != Level::Linearizable)
     }
 
-    /// For gateways: asks a replica of `key` whether overlapping plain puts leave one value. They do once the upgrade to
-    /// 0.1.4 is finalised, which also brings receipts.
+    /// For gateways: asks a replica of `key` whether overlapping plain puts leave one value. They do once the upgrade
+    /// to 0.1.4 is finalised, which also brings receipts.
     #[doc(hidden)]
     pub async fn has_plain_values(&self, key: &[u8]) -> Result<bool, Error> {
         self.target(key).has_receipts(self.inner.budget(self.settings.deadline)).await

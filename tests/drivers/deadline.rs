@@ -26,7 +26,7 @@ async fn replicas_in_a_black_hole(cluster: Cluster) {
     }
     let (error, took) = failed_put(&client, "k").await;
     assert!(took <= DEADLINE + STEP, "{took:?}");
-    assert_eq!(error.outcome(), Outcome::Unknown, "n1 has it, the others may get it: {error}");
+    assert_eq!(error.outcome(), Outcome::NotApplied, "n1 stores nothing before a majority has noted it: {error}");
 
     let begun = Instant::now();
     let error = client

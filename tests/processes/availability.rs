@@ -145,9 +145,12 @@ async fn with_two_of_three_nodes_stopped_quorum_fails_within_its_deadline_and_on
     let blind = n1.put("k", "blind", Level::Quorum).await.expect_err("it cannot read a majority");
     assert_eq!((blind.outcome, missing(&blind)), (Outcome::NotApplied, vec![N2, N3]), "{blind}");
 
+    let edit = n1.replace("k", "edit", Level::Quorum, &before).await.expect_err("no majority notes it");
+    assert_eq!((edit.outcome, missing(&edit)), (Outcome::NotApplied, vec![N2, N3]), "{edit}");
+
     // Nobody knows yet that they are stopped: n1 has the write, and what they do with it is open.
-    let asked = Instant::now();
-    let unknown = n1.replace("k", "between", Level::Quorum, &before).await.expect_err("two of three nodes are stopped");
+    let (asked, two) = (Instant::now(), "r2w2".parse().expect("a level"));
+    let unknown = n1.replace("k", "between", two, &before).await.expect_err("two of three nodes are stopped");
     let took = asked.elapsed();
     assert_eq!(
         (&unknown.reason, unknown.outcome),

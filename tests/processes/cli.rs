@@ -31,9 +31,9 @@ async fn the_exit_code_tells_how_a_command_ended() {
     cluster.cli(&["put", "k", "a"]).await.exits(0);
     assert_eq!(cluster.cli(&["get", "k"]).await.exits(0).text(), "a");
     cluster.cli(&["put", "k", "b", "--concurrent"]).await.exits(0);
-    let both = cluster.cli(&["get", "k"]).await.exits(0).says("\"k\" has 2 siblings");
-    assert_eq!(both.text().lines().collect::<BTreeSet<_>>(), BTreeSet::from(["a", "b"]));
-    cluster.cli(&["get", "k", "--fail-on-siblings"]).await.exits(5);
+    assert_eq!(cluster.cli(&["get", "k"]).await.exits(5).says("\"k\" has 2 siblings").text(), "");
+    cluster.cli(&["get", "k", "--output", "json"]).await.exits(0);
+    cluster.cli(&["get", "k", "--output", "json", "--fail-on-siblings"]).await.exits(5);
     cluster.cli(&["siblings", "k", "--fail-on-siblings"]).await.exits(5);
     cluster.cli(&["del", "k", "--level", "all"]).await.exits(0);
     cluster.cli(&["get", "k", "--level", "all"]).await.exits(3);
@@ -112,9 +112,9 @@ async fn a_value_goes_into_a_file_byte_for_byte() {
     assert_eq!(cluster.cli(&["get", "photo"]).await.exits(0).stdout, bytes);
     let conflict = cluster.cli(&["cas", "photo", "--expect", "absent", "--set", "x"]).await.exits(4);
     assert_eq!(conflict.stdout, bytes);
-    // Two values in one file would run into each other: they are told as people read them, and that they are is said.
     cluster.cli(&["put", "photo", "x", "--concurrent"]).await.exits(0);
-    let both = cluster.cli(&["get", "photo"]).await.exits(0).says("2 siblings").says("shown escaped");
+    assert!(cluster.cli(&["get", "photo"]).await.exits(5).says("2 siblings").stdout.is_empty());
+    let both = cluster.cli(&["siblings", "photo"]).await.exits(0);
     assert!(both.text().contains("\\xff"), "{both}");
 }
 
@@ -294,8 +294,8 @@ async fn eventful() -> TestCluster {
         .partition(&[BTreeSet::from([N1]), BTreeSet::from([N2, N3])])
         .await
         .unwrap_or_else(|error| panic!("{error}"));
-    let unknown =
-        n1.write("hinted", "v", Some(Level::Quorum), WriteContext::Concurrent).await.expect_err("n1 is alone");
+    let two = Some("r2w2".parse().expect("a level"));
+    let unknown = n1.write("hinted", "v", two, WriteContext::Concurrent).await.expect_err("n1 is alone");
     assert_eq!(unknown.outcome, Outcome::Unknown, "{unknown}");
     for value in ["a", "b"] {
         let put = n1.write("dropped", value, Some(Level::One), WriteContext::Concurrent).await;

@@ -276,8 +276,7 @@ put a majority --level quorum --via n2
 get a --level one --via n1
 get a --level quorum --via n3
 !get a --level quorum --via n1
-put a minority --level one --via n1
-get a --level one --via n1
+put a minority --level one --via n1 --concurrent
 heal
 siblings a --level all
 ";

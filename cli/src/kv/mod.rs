@@ -4,7 +4,7 @@
 //!
 //! - *Upon a wrong key, value, level, context or session*: exit 2, and nothing was sent.
 //! - *Upon a key without a value*: exit 3.
-//! - *Upon several siblings*: a plain read fails (5). `siblings` and JSON list them, unless `--fail-on-siblings` is given.
+//! - *Upon several siblings*: a plain read fails (5). `siblings` and JSON list them.
 //!   As raw bytes they could not be told apart: none is printed then, and it is a failure.
 //! - *Upon a cas that found something else*: exit 4; what was there is printed.
 //! - *Upon too few replicas*: exit 6 if nothing was applied, 7 if that is not known.

@@ -258,7 +258,7 @@ pub(crate) fn reserve(node: &Node<impl Env>, key: &Key, level: Level, series: Se
     node.with_record(key, |records, store| Ok(records.reserve(store, key, minter, series)))?
 }
 
-/// Gives up the dot of an attempt that this node has not stored. Unless a peer may hold the attempt, it was not applied.
+/// Gives up the dot of an attempt that this node has not stored. Unless a peer may hold it, it was not applied.
 pub(crate) fn release(node: &Node<impl Env>, key: &StorageKey, (op, dot): (OpId, Dot), may_be_at_peer: bool) {
     let may_be_at_peer = may_be_at_peer && !node.options().has(Defect::OpenOfferWithdrawn);
     node.storage.records(key).reservations.release(key, dot, may_be_at_peer, node.options());

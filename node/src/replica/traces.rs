@@ -1,5 +1,5 @@
-//! Traces: which announced writes a replica has stored lately. Unlike [announcements](super::announcements), traces outlast
-//! a restart, and they cost no further sync.
+//! Traces: which announced writes a replica has stored lately. Unlike [announcements](super::announcements), traces
+//! outlast a restart, and they cost no further sync.
 //!
 //! ```text
 //! | a | 0 |                               ->  Mark of the last start

@@ -587,8 +587,8 @@ impl Write {
             rounds: 0,
         };
         let dot = self.dot.expect("only what has a dot is spread");
-        // The client of a blind retry also gets what the earlier attempts have replaced. Otherwise its session would stay
-        // partial.
+        // The client of a blind retry also gets what the earlier attempts have replaced. Otherwise its session would
+        // stay partial.
         let Mint { seen, edit, basis, .. } = &self.plan.mint;
         let is_retried_put = basis.retry.is_some() && edit.is_none() && *seen == Seen::Blind;
         let sent = self.delta().filter(|_| is_retried_put);

@@ -205,7 +205,7 @@ class Bench:
         return self.http.send(method, f"kv/{case.bucket}/{case.key}", params=query, data=state.values)
 
     def read(self, case: Case, level: str = "linearizable") -> Any:
-        return self.http.send("GET", f"kv/{case.bucket}/{case.key}?level={level}")
+        return self.http.send("GET", f"kv/{case.bucket}/{case.key}?level={level}&siblings=true")
 
     def state(self, case: Case) -> State:
         read = self.read(case)

@@ -77,8 +77,9 @@ def test_a_later_plain_put_hides_no_write_with_a_context(cluster, kv):
     assert kv.read("mixed", level="all").values == [b"edited", b"plain"]
 
 
-@pytest.mark.parametrize("words", [["get", "loud"], ["mget", "loud"], ["scan", "--prefix", "loud"], ["snapshot", "loud"]])
+@pytest.mark.parametrize("words", ["get loud", "mget loud", "scan --prefix loud", "snapshot loud"])
 def test_the_command_line_prints_no_sibling_as_the_value(cluster, kv, words):
+    words = words.split()
     kv.delete("loud", level="all")
     edit_twice(kv, "loud")
     code, printed = shell(cluster, *words)

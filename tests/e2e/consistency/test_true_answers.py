@@ -150,7 +150,7 @@ def test_a_put_that_is_retried_after_a_crash_of_all_replicas_replaces_the_old_va
         return nodes.http("PUT", f"/v1/kv/b/{key}", data=value, headers=headers).ok
 
     def values(key):
-        answer = nodes.http("GET", f"/v1/kv/b/{key}")
+        answer = nodes.http("GET", f"/v1/kv/b/{key}?siblings=true")
         return {it["value"] for it in answer.json()["siblings"]} if answer.status_code == 300 else {answer.text}
 
     with Nodes(tmp_path, tls=False) as nodes:

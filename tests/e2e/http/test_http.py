@@ -121,7 +121,7 @@ def test_siblings_come_as_json_or_as_parts_and_are_resolved(url):
     written = [(b"eggs", "text/plain"), (b"\xff", "image/png")]
     for value, content_type in written:
         done(put(url, value, headers={"Quorate-Context": context, "Content-Type": content_type}))
-    listed, parts = get(url), get(url, headers={"Accept": "multipart/mixed"})
+    listed, parts = get(url, {"siblings": "true"}), get(url, headers={"Accept": "multipart/mixed"})
     assert listed.status_code == parts.status_code == 300
     text, image = listed.json()["siblings"]
     assert (text["value"], image["value_base64"], image["content_type"]) == ("eggs", "/w==", "image/png")

@@ -44,13 +44,13 @@ async fn a_level_found_out_of_reach_by_time_out_is_unknown_and_says_who_has_the_
     let mut cluster = TestCluster::start(ClusterSpec { settings, ..spec(3) }).await;
     cluster.stop(N2).await;
     cluster.stop(N3).await;
-    let put = ["put", "k", "x", "--concurrent", "--level", "quorum", "--timeout", "4s"];
+    let put = ["put", "k", "x", "--concurrent", "--level", "r2w2", "--timeout", "4s"];
     let ran = cluster.cli(&put).await.exits(7).says("outcome unknown: n1 has the value and it may spread");
     let ran = ran.says("n2 timed out").says("n3 timed out").says("1 of 2 needed replicas answered").says("operation ");
     assert!(ran.took.as_secs() < 12, "its deadline was 4s: {ran}");
 
-    let json =
-        cluster.cli(&["put", "j", "y", "--concurrent", "--timeout", "4s", "--output", "json"]).await.exits(7).json();
+    let put = ["put", "j", "y", "--concurrent", "--level", "r2w2", "--timeout", "4s", "--output", "json"];
+    let json = cluster.cli(&put).await.exits(7).json();
     assert_eq!((&json["outcome"], &json["exit"]), (&"unknown".into(), &7.into()), "{json}");
     let status = |node: &str| {
         let replicas = json["replicas"].as_array().expect("a list");

@@ -134,7 +134,7 @@ features! {
         has_plain_values else "Plain puts that overlap leave siblings, and HTTP answers siblings with status 300.",
         /// Whether every strict write is announced or offered, also one with a context.
         announces_all else "A retried write with a context can return after a delete, and so can any retried write \
-            after a majority has restarted. A put at `quorum` without a context always takes two round trips.",
+            after a majority has restarted. A plain put at `quorum` always takes two round trips.",
         /// Whether each write with an idempotency key stores a receipt.
         has_receipts else "An idempotency key of a single write is remembered for 10 seconds to 10 minutes. The same \
             key with other content names another write.",

@@ -23,8 +23,8 @@ impl Siblings {
         self.0.newest_blind(|_| true).is_some()
     }
 
-    /// Returns the set with every blind put shown as a sibling, for whoever examines what a replica holds. Replicas must
-    /// not store the result.
+    /// Returns the set with every blind put shown as a sibling, for whoever examines what a replica holds. Replicas
+    /// must not store the result.
     #[must_use]
     pub fn with_overwritten(&self) -> Self {
         self.with_live(self.live().map(|(dot, version)| (dot, Version { is_blind: false, ..version.clone() })))
