@@ -236,7 +236,7 @@ mod tests {
 
     /// Builds a history of writes to one key, each given as its value and the values that it covered.
     fn history(writes: &[(&str, &[&str])]) -> History {
-        let mut history = History::default();
+        let mut history = crate::testing::Script::new().history;
         for (call, (value, covers)) in (0..).zip(writes) {
             let key = history.names.key("k");
             let covers = covers.iter().map(|covered| history.names.value(covered)).collect();
@@ -292,6 +292,14 @@ mod tests {
         assert_eq!(kinds(&mut history, &["a"]), ["replaced-unseen"]);
         assert_eq!(kinds(&mut history, &[]), ["replaced-unseen"]);
         assert!(kinds(&mut history, &["a", "b"]).is_empty());
+    }
+
+    #[test]
+    fn what_the_shown_blind_put_had_overwritten_may_be_replaced_with_it() {
+        let mut history = history(&[("a", &[]), ("b", &[]), ("c", &["a", "b"])]);
+        history.header.clear();
+        assert!(kinds(&mut history, &["a"]).is_empty());
+        assert_eq!(kinds(&mut history, &[]), ["replaced-unseen"]);
     }
 
     #[test]

@@ -422,8 +422,7 @@ mod tests {
     /// Nodes detect failures by heartbeats, so a held link lets heartbeats through: otherwise it would be a cut link.
     #[test]
     fn a_held_link_keeps_what_is_sent_and_delivers_it_once() {
-        let held =
-            ["hold n1 -> n2", "hold n1 -> n3", "begin put c1 k1 v1 concurrent level=quorum via=n1", "run 1900ms"];
+        let held = ["hold n1 -> n2", "hold n1 -> n3", "begin put c1 k1 v1 concurrent level=r2w2 via=n1", "run 1900ms"];
         let kept = told(&held).expect("it can be done");
         assert!(kept.iter().any(|line| line.contains("held: n1 -> n2 k1 Replicate")), "{kept:?}");
         assert!(!kept.iter().any(|line| line.contains("  n1 -> n2")), "{kept:?}");

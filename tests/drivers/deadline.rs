@@ -13,9 +13,9 @@ const DEADLINE: Duration = Duration::from_millis(400);
 const STEP: Duration = Duration::from_millis(1);
 
 /// What a put fails with, and how long that takes.
-async fn failed_put(client: &Client, key: &'static str) -> (Error, Duration) {
+async fn failed_put(client: &Client, key: &'static str, level: Level) -> (Error, Duration) {
     let begun = Instant::now();
-    let put = client.bucket("default").via(N1).put(key, "new").concurrent().level(Level::Quorum).deadline(DEADLINE);
+    let put = client.bucket("default").via(N1).put(key, "new").concurrent().level(level).deadline(DEADLINE);
     (put.await.expect_err("one of three is too few"), begun.elapsed())
 }
 
@@ -24,9 +24,11 @@ async fn replicas_in_a_black_hole(cluster: Cluster) {
     for other in [N2, N3] {
         cluster.hold(N1, other);
     }
-    let (error, took) = failed_put(&client, "k").await;
-    assert!(took <= DEADLINE + STEP, "{took:?}");
-    assert_eq!(error.outcome(), Outcome::NotApplied, "n1 stores nothing before a majority has noted it: {error}");
+    let two = "r2w2".parse().expect("a level");
+    let (weak, strict) = tokio::join!(failed_put(&client, "k", two), failed_put(&client, "refused", Level::Quorum));
+    assert!(weak.1.max(strict.1) <= DEADLINE + STEP, "{weak:?} {strict:?}");
+    assert_eq!(weak.0.outcome(), Outcome::Unknown, "n1 has it, the others may get it: {weak:?}");
+    assert_eq!(strict.0.outcome(), Outcome::NotApplied, "n1 stores nothing that no majority has noted: {strict:?}");
 
     let begun = Instant::now();
     let error = client
@@ -42,7 +44,7 @@ async fn replicas_in_a_black_hole(cluster: Cluster) {
 
     let sees_nobody = async || client.status_of(N1).await.is_ok_and(|status| status.peers.iter().all(|peer| !peer.up));
     cluster.until("n1 knows that it is alone", sees_nobody).await;
-    let (error, took) = failed_put(&client, "refused").await;
+    let (error, took) = failed_put(&client, "refused", Level::Quorum).await;
     assert!(took < DEADLINE / 4, "{took:?}");
     assert_eq!(error.outcome(), Outcome::NotApplied, "n1 knows beforehand: {error}");
 

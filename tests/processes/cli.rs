@@ -327,7 +327,7 @@ async fn metrics_have_the_promised_names_and_the_level_as_a_label() {
     let labels = metrics.labels("quorate_requests_total").expect("requests were counted");
     assert!(["op=\"", "level=\"", "outcome=\""].iter().all(|label| labels.contains(label)), "{labels}");
     let unknown = |level| metrics.sum(&format!("quorate_outcome_unknown_total{{level=\"{level}\"}}"));
-    assert_eq!((unknown("quorum"), metrics.sum("quorate_outcome_unknown_total")), (1.0, 1.0), "{ran}");
+    assert_eq!((unknown("r2w2"), metrics.sum("quorate_outcome_unknown_total")), (1.0, 1.0), "{ran}");
     assert_eq!(metrics.sum("quorate_read_repairs_total"), 2.0, "{ran}");
     assert_eq!(
         (metrics.sum("quorate_stale_replies_total"), metrics.sum("quorate_conflicts_total")),

@@ -330,6 +330,7 @@ fn a_read_may_lack_a_blind_put_only_beside_a_blind_put_that_it_has_not_replaced(
     let is_missed = |covers: &[&str], with_context: Option<usize>| {
         let mut script = Script::new();
         script.history.header.clear();
+        script.level("quorum");
         script.put(1, "a", &[], 0, 1);
         script.put(2, "b", covers, 0, 3);
         if let Some(index) = with_context {

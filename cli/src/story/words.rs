@@ -70,10 +70,10 @@ const DISTANCE: Words = Words {
     scene: "n1, n2 and n3 are in three regions. A, beside n1, writes x and reads it three times. The round trip \
         between the regions grows from 20 ms to 80 ms and 200 ms.",
     moral: "local_quorum waits only for its own region, so distance costs it nothing; the other regions get the \
-        write half a round trip later, and are stale until then. quorum and linearizable need a second region. With \
-        three copies, a read or a write takes one round trip at both levels. A write takes two with more copies, or \
-        beside other writers. This price is paid on every operation, also when nothing is broken. To avoid it, keep a \
-        majority of the copies in the region of the clients.",
+        write half a round trip later, and are stale until then. quorum and linearizable need a second region: \
+        with three copies, one round trip for a read or a write. A write takes two with more copies, or beside other \
+        writers. This price is paid on every operation, also when nothing is broken. To avoid it, keep a majority of \
+        the copies in the region of the clients.",
     read_on: "DDIA chapter 9, \"linearizability and network delays\"; docs/manual/regions.md",
 };
 
