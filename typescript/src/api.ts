@@ -85,6 +85,8 @@ export type Problem = {
   retryable?: boolean | null;
   /** True if the operation was settled: no attempt of it was applied, or ever will be. */
   settled?: boolean | null;
+  /** With 409 after a read: how many values the key has. `?siblings=true` lists them. */
+  siblings?: number | null;
   status: number;
   title: string;
   /** With 412, or of a preview: the key's token. */
