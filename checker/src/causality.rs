@@ -9,9 +9,9 @@
 //!   replaced or overwritten, and nothing else. [`Detail::shown`](crate::history::Detail::shown) says what the answer
 //!   had shown.
 //!
-//! A history lists the values that all attempts of a write have covered. A blind retry at a strict level supersedes its
-//! earlier attempts. So a context may cover the value of a retried write without having shown it, and two retried
-//! writes may each cover an attempt of the other.
+//! A history lists the values that all attempts of a write have covered. A retry at a strict level supersedes its
+//! earlier attempts; below version 22, only a blind one does. So a context may cover the value of a retried write
+//! without having shown it, and two retried blind writes may each cover an attempt of the other.
 //!
 //! **How.** Covers are edges between values. A cycle is a strongly connected component of two or more values (Tarjan's
 //! algorithm, with an explicit stack). For the second promise, a covered value that was not shown must have been
@@ -163,7 +163,8 @@ fn circles(history: &History, of_key: &[Covers<'_>]) -> Vec<Violation> {
         );
         Violation::new("replaced-its-successor", writes[0].key, members, words)
     };
-    out.retain(|circle| circle.iter().filter(|number| supersedes(history, writes[**number].write)).count() < 2);
+    let is_blind_retry = |write: usize| supersedes(history, write) && replaces_all(history, &history.operations[write]);
+    out.retain(|circle| circle.iter().filter(|number| is_blind_retry(writes[**number].write)).count() < 2);
     out.into_iter().map(violation).collect()
 }
 
@@ -172,7 +173,9 @@ fn supersedes(history: &History, index: usize) -> bool {
     let write = &history.operations[index];
     let level = write.level.map(|level| split_session(history.names.word_text(level)).0);
     let is_retried = write.detail.as_ref().is_some_and(|detail| detail.attempts > Some(0));
-    is_retried && replaces_all(history, write) && level.is_some_and(reads_before_writing)
+    is_retried
+        && (history.has_plain_values() || replaces_all(history, write))
+        && level.is_some_and(reads_before_writing)
 }
 
 /// Covered values of which every write was called after the covering one had returned.

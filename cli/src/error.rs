@@ -136,6 +136,9 @@ pub(crate) fn exit_of(error: &quorate_client::Error) -> Exit {
         _ if matches!(error, quorate_client::Error::Invalid { .. } | quorate_client::Error::Feed { .. }) => Exit::Usage,
         (Outcome::Unknown, _) => Exit::Unknown,
         (Outcome::NotApplied, Some(reason)) if reason.is_denial() => Exit::Denied,
+        (Outcome::NotApplied, Some(Reason::Inapplicable { why: quorate_client::Inapplicable::Siblings })) => {
+            Exit::Siblings
+        }
         (Outcome::NotApplied, Some(Reason::TooManySiblings { .. } | Reason::Inapplicable { .. } | Reason::Settled)) => {
             Exit::Failure
         }

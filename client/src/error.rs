@@ -507,7 +507,7 @@ impl Error {
                 Some("read the key to see what became of it: sent again, it may be applied twice")
             }
             (_, Outcome::Unknown) if self.op().is_some_and(|op| op.is_eventual()) => {
-                Some("retry it under its operation id; if it was replaced meanwhile, its value may return as a sibling")
+                Some("retry it under its operation id; below quorum, a value that was replaced meanwhile may return")
             }
             (_, Outcome::Unknown) if self.op().is_some() => Some(
                 "retry it under its operation id, which applies it once at most, or settle it, after which it is known",

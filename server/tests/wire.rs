@@ -2,7 +2,7 @@
 //!
 //! A difference here is a change of the wire. `golden/wire.txt` is of version 18; `golden/wire-19.txt` to
 //! `golden/wire-21.txt` have what those versions add. All four are released, and never change.
-//! What version 22 adds is in `golden/wire-22*.txt`; `QUORATE_WRITE_GOLDEN=1` writes those files anew.
+//! What version 22 adds is in `golden/wire-22*.txt`; `QUORATE_WRITE_GOLDEN=1` writes `wire-22.txt` anew.
 
 #[path = "wire/activity.rs"]
 mod activity;

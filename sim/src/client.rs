@@ -400,7 +400,7 @@ impl Client {
         let first = Attempt((alone != Alone::Anew).into());
         let sent_at = underway.machine.first_sent_at().expect("the batch was answered");
         underway.machine = self.attempts(env, &underway.intent, first, underway.deadline);
-        underway.machine.follow_batch(sent_at);
+        underway.machine.follow(sent_at, 0);
         underway.sent.clear();
         self.underway = Some(underway);
         self.step(env, ClientInput::Start);

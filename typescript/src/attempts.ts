@@ -108,7 +108,7 @@ export class Attempts {
     const request = (isRetry: boolean) => {
       const headers = {
         ...call.headers,
-        "idempotency-key": kind === "merge" ? undefined : id.text,
+        "idempotency-key": kind === "merge" ? undefined : headerOf(id.text),
         // Another process may have sent the same text before.
         "quorate-attempt": call.idempotencyKey ? undefined : isRetry ? "2" : "1",
         "quorate-deadline": deadline,
@@ -141,4 +141,9 @@ export class Attempts {
 /** The request itself is wrong, or its user may not make it. */
 function isForEveryCopy({ status, denied, retryable }: Problem): boolean {
   return !retryable && (Boolean(denied) || [400, 401, 403, 404, 413, 422].includes(status));
+}
+
+/** A node takes the quotes off an `Idempotency-Key`. So a text that has quotes of its own is quoted once more. */
+function headerOf(text: string): string {
+  return text.startsWith('"') ? `"${text.replace(/["\\]/g, "\\$&")}"` : text;
 }

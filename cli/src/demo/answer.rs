@@ -46,10 +46,11 @@ pub(super) fn ttl(read: &Read) -> String {
     format!("{key} {left}\n{}", reached(read.receipt(), Access::Read, read.level().scope()))
 }
 
-/// A key and its values, in a line each.
+/// A key and its value, or its siblings.
 pub(super) fn line(read: &Read) -> (Bytes, String) {
-    let lines = read.siblings().iter().map(|sibling| format!("{}    {}", OneLine(read.key()), value_line(sibling)));
-    (read.key().clone(), lines.collect::<Vec<_>>().join("\n"))
+    let values = Vec::from_iter(read.siblings().iter().map(value_line));
+    let count = if values.len() > 1 { format!("({} siblings) ", values.len()) } else { String::new() };
+    (read.key().clone(), format!("{}    {count}{}", OneLine(read.key()), values.join(" + ")))
 }
 
 /// Formats a key without its values.

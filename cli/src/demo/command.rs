@@ -327,7 +327,7 @@ impl Arguments {
                 "--concurrent" => read.options.concurrent = true,
                 "--fence" => read.options.fence = Some(value()?.parse()?),
                 "--ttl" => read.options.ttl = Some(time(value()?)?),
-                "--op-id" => read.options.op_id = Some(value()?.parse::<OpId>()?),
+                "--op-id" => read.options.repeat.op_id = Some(value()?.parse::<OpId>()?),
                 "--expect" => read.expect = Some(value()?.parse()?),
                 "--set" => read.set = Some(value()?.to_owned()),
                 "--delete" => read.delete = true,
@@ -404,7 +404,7 @@ fn cas(words: &[&str]) -> Result<Command, CommandError> {
 
 fn incr(words: &[&str]) -> Result<Command, CommandError> {
     let mut arguments = Arguments::read("incr", words)?;
-    let (op, plain) = (arguments.options.op_id, std::mem::take(&mut arguments.plain));
+    let (op, plain) = (arguments.options.repeat.op_id, std::mem::take(&mut arguments.plain));
     let (key, by) = match plain.as_slice() {
         [key] => (key.clone(), 1),
         [key, by] => (key.clone(), number(by)?),
@@ -415,7 +415,7 @@ fn incr(words: &[&str]) -> Result<Command, CommandError> {
 
 fn expire(name: &str, words: &[&str]) -> Result<Command, CommandError> {
     let mut arguments = Arguments::read(name, words)?;
-    let (op, plain) = (arguments.options.op_id, std::mem::take(&mut arguments.plain));
+    let (op, plain) = (arguments.options.repeat.op_id, std::mem::take(&mut arguments.plain));
     let (key, ttl) = match (name, plain.as_slice()) {
         ("expire", [key, ttl]) => (key.clone(), Some(time(ttl)?)),
         ("persist", [key]) => (key.clone(), None),

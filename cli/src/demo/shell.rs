@@ -255,7 +255,7 @@ impl Shell {
         };
         let change = options.ttl.into_iter().fold(change, Change::ttl);
         let change = options.fence.into_iter().fold(change, Change::fence);
-        let changed = options.op_id.into_iter().fold(change, Change::op_id).in_full().await;
+        let changed = options.repeat.op_id.into_iter().fold(change, Change::op_id).in_full().await;
         let story = self.story("cas", Access::Write, target, changed.as_ref().map(Changed::receipt));
         let result = match changed {
             Ok(changed) => match &changed.value {
@@ -273,7 +273,7 @@ impl Shell {
                 .filter(|it| !it.is_empty())
                 .map_or("nothing".into(), |it| it.join("\n"))),
             Err(CallError::Refused(why) | CallError::Conflict(why)) => Err(Failure::Conflict(why)),
-            Err(fenced @ CallError::Fenced) => Err(Failure::Conflict(fenced.to_string())),
+            Err(refused @ (CallError::Fenced | CallError::Siblings)) => Err(Failure::Conflict(refused.to_string())),
             Err(CallError::Failed(error)) => {
                 let access = if error.operation().verb.is_mutation() { Access::Write } else { Access::Read };
                 Err(self.failed(error, access, Some(target)))

@@ -20,7 +20,7 @@ pub(crate) enum Exit {
     NotFound = 3,
     /// A cas or a transaction found another value than it expected.
     CasConflict = 4,
-    /// The key has several values, and the command was to print one, or `--fail-on-siblings` was given.
+    /// The key has several values, and the command needs one, or `--fail-on-siblings` was given.
     Siblings = 5,
     /// Too few replicas could be reached for the level. The operation was not applied and will not be.
     Unavailable = 6,

@@ -51,6 +51,7 @@ pub(crate) async fn call(command: CallCommand, globals: &Globals) -> Result<Exit
         Err(refused @ (CallError::Refused(_) | CallError::Conflict(_) | CallError::Fenced)) => {
             return Err(CliError::usage(refused));
         }
+        Err(siblings @ CallError::Siblings) => return Err(CliError::new(Exit::Siblings, siblings)),
         // `call` takes no operation id under which it could be retried.
         Err(CallError::Failed(error)) => return Err(CliError::new(crate::error::exit_of(&error), error)),
     };

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use quorate_client::{Cas, Change, Changed, Current, Expect, KeyText, OpId, Token, TokenTextError};
+use quorate_client::{Cas, Change, Changed, Current, Expect, KeyText, Token, TokenTextError};
 use quorate_protocol::Access;
 
-use super::{KeyOptions, Prepared, unsent};
+use super::{KeyOptions, Prepared, Repeat, unsent};
 use crate::args::globals::{Globals, Output};
 use crate::error::CliError;
 use crate::error::exit::Exit;
@@ -52,10 +52,8 @@ pub(crate) struct CasCommand {
     #[arg(long)]
     value_base64: bool,
 
-    /// Retry after an unknown outcome. Give the id from the error, and the same key and options. It is applied at most
-    /// once.
-    #[arg(long, value_name = "OP-ID")]
-    op_id: Option<OpId>,
+    #[command(flatten)]
+    repeat: Repeat,
 }
 
 /// Add to a counter, exactly once.
@@ -72,10 +70,8 @@ pub(crate) struct IncrCommand {
     #[arg(default_value_t = 1, allow_negative_numbers = true)]
     by: i64,
 
-    /// Retry after an unknown outcome. Give the id from the error, and the same key and number. It is applied at most
-    /// once.
-    #[arg(long, value_name = "OP-ID")]
-    op_id: Option<OpId>,
+    #[command(flatten)]
+    repeat: Repeat,
 }
 
 /// The expectation of a compare-and-set, as the user writes it.
@@ -131,10 +127,10 @@ fn value(text: String, base64: bool) -> Result<Bytes, InvalidInput> {
 
 /// Runs `cas`.
 pub(crate) async fn cas(command: CasCommand, globals: &Globals) -> Result<Exit, CliError> {
-    let CasCommand { place, expect, set, delete: _, ttl, fence, value_base64, op_id } = command;
+    let CasCommand { place, expect, set, delete: _, ttl, fence, value_base64, repeat } = command;
     let expect = expect.expect(value_base64).map_err(CliError::usage)?;
     let body = set.map(|set| value(set, value_base64)).transpose().map_err(CliError::usage)?;
-    let prepared = place.prepare(None, globals, unsent(op_id)).await?;
+    let prepared = place.prepare(None, globals, unsent(repeat.op_id)).await?;
     let expecting = prepared.bucket.cas(&prepared.key).expect(expect);
     let done = if body.is_some() { "set" } else { "deleted" };
     let change = match body {
@@ -143,7 +139,7 @@ pub(crate) async fn cas(command: CasCommand, globals: &Globals) -> Result<Exit, 
     };
     let change = ttl.into_iter().fold(change, Change::ttl);
     let change = fence.into_iter().fold(change, Change::fence);
-    let change = op_id.into_iter().fold(change, Change::op_id);
+    let change = repeat.applied_to(change);
     let changed = prepared.answer("cas", Access::Write, change.in_full().await, Changed::receipt)?;
     let (done, printed, exit) = match &changed.value {
         Cas::Applied { .. } => (done, print_applied(&prepared, done, &changed, globals.output), Exit::Ok),
@@ -203,9 +199,8 @@ impl std::fmt::Display for Found<'_> {
 
 /// Runs `incr`.
 pub(crate) async fn incr(command: &IncrCommand, globals: &Globals) -> Result<Exit, CliError> {
-    let prepared = command.place.prepare(None, globals, unsent(command.op_id)).await?;
-    let change = prepared.bucket.incr(&prepared.key, command.by);
-    let change = command.op_id.into_iter().fold(change, |change, op| change.op_id(op));
+    let prepared = command.place.prepare(None, globals, unsent(command.repeat.op_id)).await?;
+    let change = command.repeat.applied_to(prepared.bucket.incr(&prepared.key, command.by));
     let changed = prepared.answer("incr", Access::Write, change.in_full().await, Changed::receipt)?;
     let printed = match globals.output {
         Output::Json => output::print_json(&ChangeFields::incremented(prepared.bucket.name(), &prepared.key, &changed)),

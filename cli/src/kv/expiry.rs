@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
-use quorate_client::{Change, Changed, KeyText, OpId, Read};
+use quorate_client::{Change, Changed, KeyText, Read};
 use quorate_protocol::Access;
 
-use super::{KeyOptions, Prepared, Target, read, unsent};
+use super::{KeyOptions, Prepared, Repeat, Target, read, unsent};
 use crate::args::globals::{Globals, Output};
 use crate::error::CliError;
 use crate::error::exit::Exit;
@@ -27,9 +27,8 @@ pub(crate) struct ExpireCommand {
     #[arg(value_name = "TIME", value_parser = humantime::parse_duration)]
     ttl: Duration,
 
-    /// Retry after an unknown outcome. Give the id from the error.
-    #[arg(long, value_name = "OP-ID")]
-    op_id: Option<OpId>,
+    #[command(flatten)]
+    repeat: Repeat,
 }
 
 /// Remove a key's expiry.
@@ -40,9 +39,8 @@ pub(crate) struct PersistCommand {
     #[command(flatten)]
     place: KeyOptions,
 
-    /// Retry after an unknown outcome. Give the id from the error.
-    #[arg(long, value_name = "OP-ID")]
-    op_id: Option<OpId>,
+    #[command(flatten)]
+    repeat: Repeat,
 }
 
 /// Print the time until a key expires.
@@ -57,17 +55,17 @@ pub(crate) struct TtlCommand {
 
 /// Runs `expire`.
 pub(crate) async fn expire(command: &ExpireCommand, globals: &Globals) -> Result<Exit, CliError> {
-    let ExpireCommand { place, ttl, op_id } = command;
-    let prepared = place.prepare(None, globals, unsent(*op_id)).await?;
+    let ExpireCommand { place, ttl, repeat } = command;
+    let prepared = place.prepare(None, globals, unsent(repeat.op_id)).await?;
     let change = prepared.bucket.expire(&prepared.key, *ttl);
-    changed(prepared, "expire", &expires_in(*ttl), change, *op_id, globals.output).await
+    changed(prepared, "expire", &expires_in(*ttl), repeat.applied_to(change), globals.output).await
 }
 
 /// Runs `persist`.
 pub(crate) async fn persist(command: &PersistCommand, globals: &Globals) -> Result<Exit, CliError> {
-    let prepared = command.place.prepare(None, globals, unsent(command.op_id)).await?;
+    let prepared = command.place.prepare(None, globals, unsent(command.repeat.op_id)).await?;
     let change = prepared.bucket.persist(&prepared.key);
-    changed(prepared, "persist", STAYS, change, command.op_id, globals.output).await
+    changed(prepared, "persist", STAYS, command.repeat.applied_to(change), globals.output).await
 }
 
 const STAYS: &str = "stays";
@@ -87,10 +85,8 @@ async fn changed(
     operation: &'static str,
     done: &str,
     change: Change<bool>,
-    op_id: Option<OpId>,
     output: Output,
 ) -> Result<Exit, CliError> {
-    let change = op_id.into_iter().fold(change, Change::op_id);
     let changed = prepared.answer(operation, Access::Write, change.in_full().await, Changed::receipt)?;
     let key = KeyText(&prepared.key);
     let printed = match output {

@@ -44,6 +44,9 @@ enum Verb {
         /// Take standard input as bytes: keep a byte-order mark and the carriage return of CRLF, and decode no UTF-16.
         #[arg(long, conflicts_with = "entry")]
         verbatim: bool,
+        /// Name the push, such as `order 17`. For 24 hours, a repeat with this text prints the same position.
+        #[arg(long, value_name = "TEXT", requires = "entry")]
+        idempotency_key: Option<String>,
     },
     /// Prints entries, each with its position.
     ///
@@ -91,7 +94,9 @@ pub(crate) async fn log(LogCommand { verb, bucket }: LogCommand, globals: &Globa
     let bucket = connect(globals, unsent).await?.bucket(bucket.as_str());
     let log = bucket.log(&name);
     let position = match verb {
-        Verb::Push { entry: Some(entry), .. } => Some(log.push(entry).await.map_err(in_doubt)?),
+        Verb::Push { entry: Some(entry), idempotency_key, .. } => {
+            Some(idempotency_key.iter().fold(log, Log::idempotency_key).push(entry).await.map_err(in_doubt)?)
+        }
         Verb::Push { entry: None, verbatim, .. } => push_lines(&log, verbatim).await?,
         Verb::Read { from, follow, level, .. } => {
             return read(&log.level(level.base()).scope(level.scope()), from, follow, globals.output).await;

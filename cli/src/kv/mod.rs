@@ -19,7 +19,7 @@
 
 use bytes::Bytes;
 use clap::Args;
-use quorate_client::{Bucket, Client, Error, OpId, Receipt};
+use quorate_client::{Bucket, Change, Client, Error, OpId, Receipt};
 use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::{Access, Level, Outcome, ScopedLevel};
 
@@ -96,6 +96,25 @@ pub(crate) struct KeyOptions {
     /// Print on stderr what each replica did.
     #[arg(long)]
     explain: bool,
+}
+
+/// The options that make the repeat of a write safe.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+pub(crate) struct Repeat {
+    /// Retry after an unknown outcome. Give the id from the error, and the same arguments. At `any`, `one` and `rXwY`,
+    /// a value that was replaced meanwhile may return.
+    #[arg(long, value_name = "OP-ID")]
+    pub(crate) op_id: Option<OpId>,
+
+    /// Name the write, such as `order 17`. For 24 hours, a repeat with this text is answered and not applied again.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) idempotency_key: Option<String>,
+}
+
+impl Repeat {
+    fn applied_to<T>(&self, change: Change<T>) -> Change<T> {
+        self.op_id.into_iter().fold(self.idempotency_key.iter().fold(change, Change::idempotency_key), Change::op_id)
+    }
 }
 
 /// Returns the outcome of a write that has not been sent yet. If the write retries an earlier operation, that operation

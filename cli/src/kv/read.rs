@@ -2,6 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use quorate_client::{KeyText, Level, Read};
 use quorate_protocol::Access;
@@ -11,6 +12,7 @@ use crate::args::globals::{Globals, Output};
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::output::json::ReadFields;
+use crate::output::retry::quoted;
 use crate::output::text::OneLine;
 use crate::output::{self, Columns};
 
@@ -64,7 +66,7 @@ pub(crate) async fn get(command: &Get, globals: &Globals) -> Result<Exit, CliErr
         Output::Table => output::print_values(read.values()),
     };
     if globals.output != Output::Json {
-        note_unusual(&read);
+        note_unusual(prepared.bucket.name(), &read);
         read.token().filter(|_| command.pin).inspect(|token| output::note(format_args!("token {token}")));
     }
     prepared
@@ -85,7 +87,7 @@ pub(crate) async fn siblings(command: &Siblings, globals: &Globals) -> Result<Ex
         }
     };
     if count == 0 || globals.output == Output::Raw {
-        note_unusual(&read);
+        note_unusual(prepared.bucket.name(), &read);
     } else if globals.output == Output::Table {
         output::note_escaped(read.values());
     }
@@ -157,7 +159,7 @@ impl std::fmt::Display for Version<'_> {
 }
 
 /// Says why a read has no value to print, if it has none.
-pub(super) fn note_unusual(read: &Read) {
+fn note_unusual(bucket: &str, read: &Read) {
     let key = KeyText(read.key());
     match read.siblings().len() {
         0 => output::note(format_args!("{key} has no value")),
@@ -167,10 +169,15 @@ pub(super) fn note_unusual(read: &Read) {
                 "{key} has {count} siblings, left by writes that had not seen each other; `quorate siblings` and \
                  `--output json` show them; replace them all with"
             ));
-            match read.token() {
-                Some(token) => output::note(format_args!("quorate cas {key} --expect token:{token} --set VALUE")),
-                None => output::note(format_args!("quorate put {key} VALUE --context {}", read.context())),
-            }
+            let key = match std::str::from_utf8(read.key()) {
+                Ok(text) => quoted(text),
+                Err(_) => format!("{} --key-base64", BASE64_STANDARD.encode(read.key())),
+            };
+            let bucket = if bucket == "default" { String::new() } else { format!(" --bucket {bucket}") };
+            output::note(match read.token() {
+                Some(token) => format!("quorate cas {key} --expect token:{token} --set VALUE{bucket}"),
+                None => format!("quorate put {key} VALUE --context {}{bucket}", read.context()),
+            });
         }
     }
 }

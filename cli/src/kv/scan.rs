@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::Args;
-use quorate_client::{Bucket, Client, Error, Items, Read, Verb};
+use quorate_client::{Bucket, Client, Error, Items, KeyText, Read, Verb};
 use quorate_protocol::ScopedLevel;
 use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::api::failure::Reason;
@@ -252,7 +252,14 @@ impl Lines {
         match read.siblings() {
             [] => Ok(Exit::Ok),
             [only] => self.text(&[read.key(), &super::readable(only)]).map(|()| Exit::Ok),
-            _ => self.flush().inspect(|()| super::read::note_unusual(read)).map(|()| Exit::Siblings),
+            siblings => {
+                self.flush()?;
+                let (key, count) = (KeyText(read.key()), siblings.len());
+                output::note(format_args!(
+                    "{key} has {count} siblings; `quorate siblings` and `--output json` show them"
+                ));
+                Ok(Exit::Siblings)
+            }
         }
     }
 
@@ -262,7 +269,11 @@ impl Lines {
         if read.siblings().is_empty() {
             return self.text(&[read.key()]).map(|()| Exit::Ok);
         }
-        self.value(read).map(|exit| if self.to_terminal { Exit::Ok } else { exit })
+        if self.value(read)? == Exit::Ok || self.to_terminal {
+            return Ok(Exit::Ok);
+        }
+        output::note("stopped before the end, since the output would lack this key; `--output json` goes on");
+        Ok(Exit::Siblings)
     }
 
     pub(super) fn json(&mut self, object: &impl Serialize) -> io::Result<()> {

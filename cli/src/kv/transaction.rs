@@ -56,6 +56,10 @@ pub(crate) struct TxnCommand {
     #[arg(long, value_name = "ID", conflicts_with = "retry")]
     outcome: Option<TransactionId>,
 
+    /// Name the transaction, such as `order 17`. For 24 hours, a repeat with this text succeeds and changes nothing.
+    #[arg(long, value_name = "TEXT")]
+    idempotency_key: Option<String>,
+
     /// Answer as soon as it is committed, one round earlier. Reads below `linearizable` may not show it yet.
     #[arg(long)]
     no_wait: bool,
@@ -186,12 +190,13 @@ fn steps_of_stdin() -> Result<Vec<Step>, CliError> {
 
 /// Runs `txn`.
 pub(crate) async fn txn(command: TxnCommand, globals: &Globals) -> Result<Exit, CliError> {
-    let TxnCommand { steps, bucket, retry, outcome, no_wait } = command;
+    let TxnCommand { steps, bucket, retry, outcome, idempotency_key, no_wait } = command;
     let steps = if steps.is_empty() { steps_of_stdin()? } else { steps };
     let only_reads = steps.iter().all(|step| matches!(step, Step::Key(_, Action::Get)));
     let unsent = if retry.or(outcome).is_some() { Outcome::Unknown } else { Outcome::NotApplied };
     let client = connect(globals, Some(unsent)).await?;
     let (commit, keys) = built(&client.bucket(bucket.as_str()), steps).map_err(CliError::usage)?;
+    let commit = idempotency_key.iter().fold(commit, Commit::idempotency_key);
     let commit = if no_wait { commit } else { commit.until_written() };
     if let Some(id) = outcome {
         let fate = commit.outcome(id).await?;
@@ -222,7 +227,11 @@ pub(crate) async fn txn(command: TxnCommand, globals: &Globals) -> Result<Exit, 
 /// Runs `snapshot`.
 pub(crate) async fn snapshot(command: SnapshotCommand, globals: &Globals) -> Result<Exit, CliError> {
     let steps = command.keys.into_iter().map(|key| Step::Key(key, Action::Get)).collect();
-    txn(TxnCommand { steps, bucket: command.bucket, retry: None, outcome: None, no_wait: false }, globals).await
+    txn(
+        TxnCommand { steps, bucket: command.bucket, retry: None, outcome: None, idempotency_key: None, no_wait: false },
+        globals,
+    )
+    .await
 }
 
 /// The error of a transaction with an unknown outcome: the whole transaction may have been applied.
@@ -240,6 +249,9 @@ pub(crate) fn failed(error: TransactionError) -> CliError {
         TransactionError::Failed { error, id: Some(id) } => CliError::new(exit_of(&error), InDoubt { error, id }),
         TransactionError::Failed { error, id: None } if error.outcome() == Outcome::NotApplied => error.into(),
         TransactionError::Failed { error, id: None } => CliError::new(exit_of(&error), error),
+        TransactionError::Inapplicable { why: quorate_client::Inapplicable::Siblings, .. } => {
+            CliError::new(Exit::Siblings, error)
+        }
         TransactionError::Conflict { .. } | TransactionError::Inapplicable { .. } => {
             CliError::new(Exit::CasConflict, error)
         }

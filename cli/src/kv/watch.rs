@@ -31,9 +31,10 @@ const SAVE_AFTER: Duration = Duration::from_secs(1);
 
 /// Print values as they change.
 ///
-/// Each line is a key, a tab and a value; a key with several values has a line for each, and one that was deleted
-/// stands alone. The last state of every key is printed, whatever fails meanwhile. States that follow each other
-/// quickly may be skipped; the command reports that.
+/// Each line is a key, a tab and a value; a key that was deleted stands alone. The last state of every key is printed,
+/// whatever fails meanwhile. States that follow each other quickly may be skipped; the command reports that.
+///
+/// Only `--output json` lists siblings. Other output into a file or a pipe ends with 5 at a key with siblings.
 #[derive(Clone, Debug, Args)]
 #[command(group = clap::ArgGroup::new("keys").required(true))]
 pub(crate) struct WatchCommand {

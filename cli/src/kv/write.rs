@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use quorate_client::{Context, KeyText, OpId, Token, Write, Written};
+use quorate_client::{Context, KeyText, Token, Write, Written};
 use quorate_protocol::Access;
 use quorate_protocol::api::failure::ReplicaStatus;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 
-use super::{Prepared, Target, unsent};
+use super::{Prepared, Repeat, Target, unsent};
 use crate::args::globals::{Globals, Output};
 use crate::error::CliError;
 use crate::error::exit::Exit;
@@ -72,10 +72,8 @@ pub(crate) struct WriteOptions {
     #[arg(long, value_name = "TOKEN", conflicts_with_all = ["context", "concurrent", "level"])]
     pub(crate) fence: Option<Token>,
 
-    /// Retry after an unknown outcome. Give the id from the error, and the same key, value and options. Below
-    /// linearizable, a value that was replaced meanwhile may return.
-    #[arg(long, value_name = "OP-ID")]
-    pub(crate) op_id: Option<OpId>,
+    #[command(flatten)]
+    pub(crate) repeat: Repeat,
 
     /// How long a value is there; of a put.
     #[arg(skip)]
@@ -96,17 +94,15 @@ impl WriteOptions {
         if let Some(fence) = self.fence {
             write = write.fence(fence);
         }
-        match self.op_id {
-            Some(op) => write.op_id(op),
-            None => write,
-        }
+        let Repeat { op_id, idempotency_key } = &self.repeat;
+        op_id.iter().copied().fold(idempotency_key.iter().fold(write, Write::idempotency_key), Write::op_id)
     }
 }
 
 /// Runs `put`.
 pub(crate) async fn put(command: Put, globals: &Globals) -> Result<Exit, CliError> {
     let value = command.value().map_err(CliError::usage)?;
-    let prepared = command.target.prepare(globals, unsent(command.options.op_id)).await?;
+    let prepared = command.target.prepare(globals, unsent(command.options.repeat.op_id)).await?;
     let options = WriteOptions { ttl: command.ttl, ..command.options };
     let put = options.applied_to(prepared.bucket.put(&prepared.key, value));
     let written = prepared.answer("put", Access::Write, put.await, Written::receipt)?;
@@ -115,7 +111,7 @@ pub(crate) async fn put(command: Put, globals: &Globals) -> Result<Exit, CliErro
 
 /// Runs `del`.
 pub(crate) async fn del(command: &Del, globals: &Globals) -> Result<Exit, CliError> {
-    let prepared = command.target.prepare(globals, unsent(command.options.op_id)).await?;
+    let prepared = command.target.prepare(globals, unsent(command.options.repeat.op_id)).await?;
     let delete = command.options.applied_to(prepared.bucket.delete(&prepared.key));
     let written = prepared.answer("del", Access::Write, delete.await, Written::receipt)?;
     prepared.end("deleted", print(&prepared, "deleted", &written, globals.output), Exit::Ok).await

@@ -210,7 +210,7 @@ impl Write {
         self.check_options()?;
         let Self { ref mut target, verb, ref body, ttl, ref context, ref command, .. } = self;
         let mut budget = target.inner.budget(target.settings.deadline);
-        budget.batch_sent_at = self.batch_sent_at;
+        budget.first_sent = self.batch_sent_at.map(|at| (at, 0));
         let checked = body.value().map_or(Ok(()), check_value).and_then(|()| ttl.map(ttl_ms).transpose());
         let checked = check_commands(command.as_slice()).and(checked);
         let ttl_ms = checked.map_err(|reason| target.invalid(verb, None, reason))?;
@@ -234,10 +234,10 @@ impl Write {
         check_write(target.level(&info), *context == WriteContext::Blind, info.write_mode, info.name.as_str())
             .map_err(|reason| target.invalid(verb, Some(&info), reason))?;
         let level = target.settings.scoped(target.level(&info), Some(&info), &target.inner);
-        let send = || self.send_checked((&snapshot, &info), (level, ttl_ms), budget);
+        let send = |budget| self.send_checked((&snapshot, &info), (level, ttl_ms), budget);
         let Mutated { op, reply, sendings } = match named {
-            Some(named) => Box::pin(self.with_receipt(named, budget, send())).await?,
-            None => send().await?,
+            Some(named) => Box::pin(self.with_receipt((named, level.base()), budget, send)).await?,
+            None => send(budget).await?,
         };
         Ok(Written::new(op, level.scope(), reply, sendings))
     }
@@ -281,17 +281,17 @@ impl Write {
     }
 
     /// Applies the write unless it has a receipt. Only a write with a context is applied by `send`.
-    async fn with_receipt(
+    async fn with_receipt<F: Future<Output = Result<Mutated<WriteReply>, Error>>>(
         &self,
-        named: Named,
+        (named, level): (Named, Level),
         budget: Budget,
-        send: impl Future<Output = Result<Mutated<WriteReply>, Error>>,
+        send: impl FnOnce(Budget) -> F,
     ) -> Result<Mutated<WriteReply>, Error> {
         let edit = |command| Update::Modify(Function::Edit(vec![command]));
         let update = self.command.clone().map_or_else(|| Update::Write(self.body.clone()), edit);
         let once = Once::new(&self.target, self.verb, named, content::of_update(&update), budget);
         if self.context != WriteContext::Blind {
-            return once.write(send).await;
+            return once.write(level, send).await;
         }
         let wanted = Wanted { expect: None, update, ttl: self.ttl, needs_context: self.command.is_none() };
         let ChangeReply { changed, token, context, session, receipt } = once.change(wanted).await?;

@@ -39,7 +39,7 @@ impl Clock {
         Budget {
             clock: self,
             started,
-            batch_sent_at: None,
+            first_sent: None,
             deadline: started.after(total),
             return_micros: (total / 8).min(RETURN_MICROS_MAX),
         }
@@ -51,8 +51,8 @@ impl Clock {
 pub(crate) struct Budget {
     pub(crate) clock: Clock,
     pub(crate) started: Tick,
-    /// For a write that has failed in a batch, the time at which the batch was sent.
-    pub(crate) batch_sent_at: Option<Tick>,
+    /// For a write that may have been sent before, a time and how many microseconds earlier it was first sent at most.
+    pub(crate) first_sent: Option<(Tick, u64)>,
     pub(crate) deadline: Tick,
     return_micros: u64,
 }

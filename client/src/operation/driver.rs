@@ -463,8 +463,8 @@ pub(crate) async fn drive<R: Request>(
     let nodes = candidates.iter().map(|link| link.node).collect();
     let options = attempt_options(request, inner, (candidates[0], is_far));
     let mut machine = Attempts::new(options, nodes, request.nature(), request.first_attempt(), budget.deadline, seed);
-    if let Some(sent_at) = budget.batch_sent_at {
-        machine.follow_batch(sent_at);
+    if let Some((at, earlier_micros)) = budget.first_sent {
+        machine.follow(at, earlier_micros);
     }
     // A write that must connect first would miss a short start deadline.
     let is_ready = || !request.nature().has_start_deadline() || candidates[0].live().is_some();

@@ -76,6 +76,7 @@ pub struct Commit {
     sent_before: Option<TransactionId>,
     pub(crate) since_ms: Option<u64>,
     until_written: bool,
+    has_plain_puts: bool,
     bulk: Option<Arc<Bulk>>,
     /// The idempotency keys whose receipts are not among the parts yet.
     idempotency_keys: Vec<Bytes>,
@@ -97,6 +98,7 @@ impl Commit {
             sent_before: None,
             since_ms: None,
             until_written: false,
+            has_plain_puts: false,
             bulk: None,
             idempotency_keys: Vec::new(),
             receipts: Vec::new(),
@@ -225,6 +227,12 @@ impl Commit {
         self
     }
 
+    /// For gateways: makes each put without a check a plain put, which leaves one value beside a concurrent plain put.
+    #[doc(hidden)]
+    pub fn with_plain_puts(self, has_plain_puts: bool) -> Self {
+        Self { has_plain_puts, ..self }
+    }
+
     /// Makes this a bulk transaction. Only for a gateway, whose node is in the same process.
     #[doc(hidden)]
     pub fn bulk(mut self, bulk: Bulk) -> Self {
@@ -340,6 +348,12 @@ impl Commit {
     /// Builds the part of the request for one key, including the expiry and the fencing token.
     fn key_part(&self, key: KeyName, (part, expiry): &(Part, Expiry)) -> Result<KeyPart, Error> {
         let Part { expect, mut update } = part.clone();
+        if let Some(Update::Write(body)) = &update
+            && self.has_plain_puts
+            && expect.as_ref().and_then(quorate_protocol::paxos::Expect::of_values).is_none()
+        {
+            update = Some(Update::Blind(body.clone()));
+        }
         if *expiry != Expiry::OfUpdate {
             let expiring = update.and_then(|update| update.until(None));
             update = Some(expiring.ok_or_else(|| self.unsupported("expiry for a log"))?);

@@ -9,6 +9,8 @@
 //! - *Upon a key that remembers the write from before there were receipts*: give that answer.
 //! - A write with a context is eventual, and cannot be part of a transaction. It reads its receipt first, and stores it
 //!   afterwards, both at its own level. In between, its operation id tells a retry from a new write.
+//! - At a strict level, such a write first stores when it has *begun*. Every attempt can then state its age. Without an
+//!   age, replicas that have ever restarted could not rule out an attempt that they have forgotten.
 //!
 //! A transaction of the caller adds its receipt in `commit::named`.
 
@@ -26,6 +28,7 @@ use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::paxos::{Expect, Token};
 use quorate_protocol::transaction::receipt::{self, Answer, Content, Stored};
 use quorate_protocol::transaction::votes::{Part, Update};
+use quorate_protocol::version::hlc::AHEAD_MS_MAX;
 use quorate_protocol::{Attempt, Body, ClientId, Level, OpId, ProtocolVersion, SealedContext};
 use quorate_rpc::kv::{ChangeReply, Changed, KeyReply, NotAppliedWhy, UnknownWhy, WriteReply};
 
@@ -34,6 +37,7 @@ use super::outcome::TransactionError;
 use super::updates::Expiry;
 use crate::bucket::Bucket;
 use crate::error::{Error, Operation, Verb};
+use crate::kv::context::Context;
 use crate::kv::fate::Fate;
 use crate::kv::get::Read;
 use crate::net::link::{Channel, call_context};
@@ -137,7 +141,8 @@ impl<'a> Once<'a> {
         let Wanted { expect, update, ttl, .. } = wanted;
         let unapplied = |op| Expect::Unapplied { op, and: expect.clone().map(Box::new) };
         let expect = self.named.id_without_receipt.map(unapplied).or_else(|| expect.clone());
-        let mut commit = self.storing(&Stored { content: self.content, answer: Answer::Awaited }, held).until_written();
+        let commit = self.storing(&Stored { content: self.content, answer: Answer::Awaited }, held);
+        let mut commit = commit.until_written().with_plain_puts(true);
         let part = (Part { expect, update: Some(update.clone()) }, ttl.map_or(Expiry::OfUpdate, Expiry::After));
         commit.parts.insert(commit.name(&self.target.key), part);
         commit.bucket.settings.fence = self.target.settings.fence;
@@ -186,16 +191,21 @@ impl<'a> Once<'a> {
     }
 
     /// Applies an eventual write by `send`, unless it has a receipt.
-    pub(crate) async fn write(
+    pub(crate) async fn write<F: Future<Output = Result<Mutated<WriteReply>, Error>>>(
         &self,
-        send: impl Future<Output = Result<Mutated<WriteReply>, Error>>,
+        level: Level,
+        send: impl FnOnce(Budget) -> F,
     ) -> Result<Mutated<WriteReply>, Error> {
         let bucket = || Bucket { settings: self.target.settings.at_own_level(self.budget), ..self.bucket() };
-        let level = self.target.settings.level;
-        let reader = if level == Some(Level::Any) { bucket().level(Level::One) } else { bucket() };
+        let store = |answer, seen: &Context| {
+            let stored = Stored { content: self.content, answer };
+            bucket().put(&self.name, stored.value()).context(seen).ttl(receipt::TTL)
+        };
+        let reader = if level == Level::Any { bucket().level(Level::One) } else { bucket() };
+        let (mut budget, now_ms) = (self.budget, self.target.inner.now_ms());
         let (read, found) = self.stored(&reader).await?;
-        if let Some(stored) = found.filter(|stored| !stored.is_refusal()) {
-            let (dot, context) = match self.repeated(&stored)? {
+        if let Some(stored) = found.as_ref().filter(|stored| !stored.is_refusal()) {
+            let (dot, context) = match self.repeated(stored)? {
                 Answer::Written { dot, context } => (dot, context),
                 Answer::Applied { .. } => (None, SealedContext::empty()),
                 other => return Err(self.error_of(&other)),
@@ -207,12 +217,19 @@ impl<'a> Once<'a> {
             let reply = WriteReply { dot, context, session: None, result: None, token: None, receipt };
             return Ok(Mutated { op: self.op, reply, sendings: 1 });
         }
-        let sent = send.await?;
+        let mut seen = read.context().clone();
+        if let Some(Stored { answer: Answer::Begun(at_ms), .. }) = found {
+            budget.first_sent = Some((budget.started, (now_ms + AHEAD_MS_MAX).saturating_sub(at_ms) * 1_000));
+        } else if level.is_strict() {
+            // Whoever has sent the write had stored this receipt first, and so has begun after the read.
+            budget.first_sent = Some((budget.started, 0));
+            seen = store(Answer::Begun(now_ms), &seen).await.map_err(|error| self.failed(error))?.context().clone();
+        }
+        let sent = send(budget).await?;
         let reply = &sent.reply;
         let context = Some(reply.context.clone()).filter(|it| it.as_bytes().len() <= CONTEXT_BYTES_MAX);
         let answer = Answer::Written { dot: reply.dot, context: context.unwrap_or_else(SealedContext::empty) };
-        let put = bucket().put(&self.name, Stored { content: self.content, answer }.value());
-        put.context(read.context()).ttl(receipt::TTL).await.map_err(|error| self.unknown(error))?;
+        store(answer, &seen).await.map_err(|error| self.unknown(error))?;
         Ok(sent)
     }
 

@@ -198,6 +198,7 @@ pub(super) fn problem(error: CallError, name: Option<IdempotencyKey>) -> Problem
     match error {
         CallError::Refused(text) => Problem::invalid(text),
         CallError::Conflict(text) => Problem::new(StatusCode::CONFLICT, text),
+        CallError::Siblings => Problem::new(StatusCode::CONFLICT, error),
         CallError::Fenced => Problem::fenced(error),
         CallError::Failed(error) => {
             let mut problem = Problem::from(judged(error, name));

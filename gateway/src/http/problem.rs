@@ -141,8 +141,8 @@ impl From<Error> for Problem {
             (fields.outcome, fields.operation) = ("unknown", error.op().map(|op| op.to_string()));
             if error.is_retryable() {
                 fields.advice = Some(if error.op().is_some_and(|op| op.is_eventual()) {
-                    "send it again with the operation as Idempotency-Key; if it was applied and has been replaced \
-                     since, a value may come back as a sibling"
+                    "send it again with the operation as Idempotency-Key; below quorum, a value that has been replaced \
+                     since may come back"
                 } else {
                     "send it again with the operation as Idempotency-Key: it is applied once"
                 });

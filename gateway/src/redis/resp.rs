@@ -9,7 +9,7 @@ mod parser;
 mod reply;
 
 pub(crate) use self::backlog::Backlog;
-pub(crate) use self::error::{Error, NO_INTEGER, SHUTTING_DOWN, SYNTAX, TOO_LONG, is_inapplicable};
+pub(crate) use self::error::{Error, NO_INTEGER, SHUTTING_DOWN, SIBLINGS, SYNTAX, TOO_LONG, is_inapplicable};
 pub(crate) use self::output::{Output, Rest};
 pub(crate) use self::parser::{COMMAND_BYTES_MAX, Malformed, Parsed, Parser, WORD_BYTES};
 pub(crate) use self::reply::{Answer, OK, REPLY_BYTES_MAX, Reply, at_least, integer, option, shown};

@@ -186,7 +186,7 @@ impl<'a> Need<'a> {
             };
             let stored = update.body().and_then(|body| put(body, &WriteContext::Blind));
             let value = stored.or_else(|| computed(update.function()?));
-            let body = if let Update::Write(body) = update { Some(body) } else { None };
+            let body = if let Update::Write(body) | Update::Blind(body) = update { Some(body) } else { None };
             let keys = Keys::written(key.bucket, &key.key, request.id.client, value).storing(body, *ttl_ms);
             // A write and its receipt count as one operation.
             let is_beside_other = || request.parts.iter().any(|it| !receipt::is_receipt(&it.key.key));

@@ -19,7 +19,7 @@ use quorate_protocol::paxos::{Expect, Token};
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::transaction::bulk::Bulk;
 use quorate_protocol::transaction::key_names::{KeyNames, Role};
-use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
+use quorate_protocol::transaction::votes::{KeyName, Part, Transaction, Update};
 use quorate_protocol::{BucketId, Defect, Level, OpId, Tick};
 
 use super::read::shown;
@@ -76,8 +76,12 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
         admit_level(node, Level::Linearizable.into())?;
         let named: Vec<_> = parts.iter().map(|part| part.key.clone()).collect();
         let keys = in_keyspaces(node, &named)?;
-        let admit = |KeyPart { key, part, ttl_ms }| {
+        let admit = |KeyPart { key, mut part, ttl_ms }| {
             since::check_ttl(node.layout().version(), &part, ttl_ms)?;
+            // The client may hear before this node that the upgrade is finalised.
+            if !node.layout().version().has_plain_values() {
+                part.update = part.update.map(Update::without_blind);
+            }
             Ok(WritePolicy::of(&*bucket(node, key.bucket)?).admit(part, ttl_ms, now_ms)?)
         };
         let mut parts = parts.into_iter().map(admit).collect::<Result<Vec<_>, Failure>>()?;

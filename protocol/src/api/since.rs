@@ -62,6 +62,9 @@ pub fn check_transaction<'a>(
     {
         return Err(TOO_OLD);
     }
+    if !version.has_plain_values() && parts.clone().any(|part| matches!(part.update, Some(Update::Blind(_)))) {
+        return Err(TOO_OLD);
+    }
     parts.clone().filter_map(|part| part.expect.as_ref()).try_for_each(|expect| check_expect(version, expect))?;
     if version.has_large_transactions() {
         return Ok(());

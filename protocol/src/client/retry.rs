@@ -284,8 +284,8 @@ pub struct Attempts {
     candidates: Vec<NodeId>,
     nature: Nature,
     first: Attempt,
-    /// For an operation that continues from a batch, the time at which the batch was first sent.
-    batch_sent_at: Option<Tick>,
+    /// For an operation that was sent before, a time and how many microseconds earlier it was first sent at most.
+    first_sent: Option<(Tick, u64)>,
     deadline: Tick,
     seed: u64,
     sent: Vec<Sent>,
@@ -330,7 +330,7 @@ impl Attempts {
             candidates,
             nature,
             first,
-            batch_sent_at: None,
+            first_sent: None,
             deadline,
             seed,
             sent: Vec::new(),
@@ -348,10 +348,10 @@ impl Attempts {
         }
     }
 
-    /// Records that the operation was first sent in a batch, not before `sent_at`. The operation's retries can then
-    /// state their age.
-    pub fn follow_batch(&mut self, sent_at: Tick) {
-        self.batch_sent_at = Some(sent_at);
+    /// Records that the operation was first sent at most `earlier_micros` before `at`, in a batch or by another
+    /// process. The operation's retries can then state their age.
+    pub fn follow(&mut self, at: Tick, earlier_micros: u64) {
+        self.first_sent = Some((at, earlier_micros));
     }
 
     /// Hedges the operation, with checks at this interval, if it can be sent twice.
@@ -599,8 +599,9 @@ impl Attempts {
         let before_deadline = Tick(self.deadline.0.saturating_sub(1));
         let begin_by = self.nature.has_start_deadline().then(|| now.after(self.begin_micros).min(before_deadline));
         self.sent.push(Sent { to, at: now, attempt: self.attempt, status: Status::InFlight, begin_by });
-        let since = if self.first.is_retry() { self.batch_sent_at } else { Some(self.sent[0].at) };
-        let age = begin_by.zip(since).filter(|_| self.nature == Nature::Announced).map(|(at, since)| at.since(since));
+        let since = if self.first.is_retry() { self.first_sent } else { Some((self.sent[0].at, 0)) };
+        let age = begin_by.zip(since).filter(|_| self.nature == Nature::Announced);
+        let age = age.map(|(begin_by, (at, earlier_micros))| begin_by.since(at).saturating_add(earlier_micros));
         let attempt = age.map_or(self.attempt, |micros| self.attempt.aged(micros));
         out.push(ClientEffect::Send { sending, to, attempt, begin_by });
         // An attempt that may take this long for its first round needs as long for its second.

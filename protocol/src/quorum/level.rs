@@ -141,7 +141,7 @@ impl Level {
             Self::Quorum => format!(
                 "{majority} of {replicas} home replicas answer: a read sees every write acknowledged at quorum or \
                  above, or what replaced it, and repairs before it answers, so reads never go backwards; a write \
-                 replaces the earlier ones, and concurrent writes are kept as siblings"
+                 replaces the earlier ones, and concurrent writes with a context are kept as siblings"
             ),
             Self::All => format!(
                 "all {replicas} home replicas answer: as quorum, and every replica holds the write when it is \

@@ -234,7 +234,7 @@ pub fn mint(
     let (after, minted) = match (&mint.edit, &mint.basis.retry) {
         (Some(edit), _) => work.edit(edit),
         (None, Some(retry)) => work.retry(retry, notes),
-        (None, None) if mint.basis.was_blind => work.as_of_first_attempt().put(notes),
+        (None, None) if mint.basis.was_blind => work.backdated().put(notes),
         (None, None) => work.put(notes),
     }?;
     if mint.basis.minting == Minting::Whole {
@@ -309,7 +309,7 @@ impl Work<'_> {
             self.writer.is_blind = false;
         }
         let seen = earlier.merged(&self.named()?);
-        self.as_of_first_attempt().replace(seen, true, notes)
+        self.backdated().replace(seen, true, notes)
     }
 
     /// Refuses a retry that does not know whether it was applied, if the retry could undo a later write.
@@ -329,7 +329,7 @@ impl Work<'_> {
 
     /// Stamps a blind retry that leaves versions in place. It overwrites the puts that were issued before it, and no
     /// later ones, which may have seen its first attempt.
-    fn as_of_first_attempt(mut self) -> Self {
+    fn backdated(mut self) -> Self {
         // The newest stamp says which type a key has.
         self.writer.is_blind &= self.held.is_plain();
         if let Some(op) = self.mint.op.filter(|_| self.writer.is_blind) {

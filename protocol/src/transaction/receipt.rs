@@ -84,6 +84,8 @@ pub enum Answer {
     Inapplicable(Inapplicable),
     /// The write was settled as never to be applied.
     Settled,
+    /// A strict write with a context may have been sent, but not before this time, in milliseconds since 1970.
+    Begun(u64),
 }
 
 impl Stored {
@@ -99,10 +101,11 @@ impl Stored {
         postcard::to_stdvec(self).expect("numbers and bytes can be encoded").into()
     }
 
-    /// Whether the write was refused for what its key held. Another write may then take the idempotency key.
+    /// Whether the write was refused for what its key held, or has no answer yet. Another write may then take the
+    /// idempotency key.
     #[must_use]
     pub fn is_refusal(&self) -> bool {
-        matches!(self.answer, Answer::Conflict(_) | Answer::Inapplicable(_))
+        matches!(self.answer, Answer::Conflict(_) | Answer::Inapplicable(_) | Answer::Begun(_))
     }
 }
 

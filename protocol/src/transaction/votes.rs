@@ -120,6 +120,9 @@ pub enum Update {
         #[serde(deserialize_with = "unfenced")]
         update: Box<Update>,
     },
+    /// Puts a [blind](crate::Version::is_blind) value: a plain put that only travels in a transaction, such as one with
+    /// a receipt or a Redis `SET` in a pipeline. Since version 22.
+    Blind(Body),
 }
 
 /// Decodes an update that has no fence. Fences nested a million times would overflow the decoder's stack.
@@ -167,15 +170,21 @@ impl Update {
     /// Returns the update, guarded by a fencing token.
     #[must_use]
     pub fn fenced(self, fence: Token) -> Self {
-        let update = if let Self::Fenced { update, .. } = self { update } else { Box::new(self) };
+        let update = if let Self::Fenced { update, .. } = self { update } else { Box::new(self.without_blind()) };
         Self::Fenced { fence, update }
+    }
+
+    /// Returns the update with an ordinary put in place of a blind one.
+    #[must_use]
+    pub fn without_blind(self) -> Self {
+        if let Self::Blind(body) = self { Self::Write(body) } else { self }
     }
 
     /// Returns the body that the update writes, if the update is a put or a delete.
     #[must_use]
     pub fn body(&self) -> Option<&Body> {
         match self {
-            Self::Write(body) => Some(body),
+            Self::Write(body) | Self::Blind(body) => Some(body),
             Self::Modify(_) => None,
             Self::Fenced { update, .. } => update.body(),
         }
@@ -185,7 +194,7 @@ impl Update {
     #[must_use]
     pub fn function(&self) -> Option<&Function> {
         match self {
-            Self::Write(_) => None,
+            Self::Write(_) | Self::Blind(_) => None,
             Self::Modify(function) => Some(function),
             Self::Fenced { update, .. } => update.function(),
         }
@@ -197,6 +206,7 @@ impl Update {
     pub fn until(self, at_ms: Option<u64>) -> Option<Self> {
         Some(match self {
             Self::Write(body) => Self::Write(body.expiring(at_ms)),
+            Self::Blind(body) => Self::Blind(body.expiring(at_ms)),
             Self::Modify(function) => Self::Modify(function.until(at_ms)?),
             Self::Fenced { fence, update } => update.until(at_ms)?.fenced(fence),
         })
@@ -205,6 +215,7 @@ impl Update {
     fn applied(&self, state: &PaxosState, author: Authorship, pager: &Pager<'_>) -> (PaxosState, Effect) {
         match self {
             Self::Write(body) => (state.updated(body, author, pager), Effect::Applied(None)),
+            Self::Blind(body) => state.apply(&Change::Write(body.clone()), author, pager),
             Self::Modify(function) => state.apply(&Change::Modify(function.clone()), author, pager),
             Self::Fenced { fence, update } => state.fenced(*fence, || update.applied(state, author, pager)),
         }

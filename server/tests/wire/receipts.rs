@@ -35,6 +35,7 @@ fn the_bytes_of_receipts_are_frozen() {
         Answer::Conflict(token()),
         Answer::Inapplicable(Inapplicable::WrongType),
         Answer::Settled,
+        Answer::Begun(77),
     ];
     for answer in answers {
         line(lines, "receipt", &Stored { content, answer }.value());

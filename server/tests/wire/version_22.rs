@@ -2,8 +2,10 @@
 
 use quorate_protocol::ids::Series;
 use quorate_protocol::membership::layout::LayoutChange;
+use quorate_protocol::paxos::Expect;
 use quorate_protocol::quorum::announce::{Announcement, Offer, Recalled, StoredAttempts};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
+use quorate_protocol::transaction::votes::{Part, Update};
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Actor, Body, Context, Dot, KeyEpoch, ProtocolVersion, Siblings, Version};
 use quorate_ring::{NodeId, RingEpoch};
@@ -33,6 +35,8 @@ fn the_bytes_of_version_22_are_frozen() {
     let stored = StoredAttempts { micros: Some(500), has_any: true };
     let reply = ReplicaReply::State { siblings: Siblings::empty() }.recalling(recalled, stored, ProtocolVersion::V22);
     line(lines, "recalled all", &reply);
+    let expect = Some(Expect::Unapplied { op: op(), and: None });
+    line(lines, "put with a receipt", &Part { expect, update: Some(Update::Blind(Body::Value(key()))) });
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-22.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");

@@ -238,7 +238,7 @@ impl Teller {
 /// Converts a transaction's update to the equivalent change outside a transaction.
 fn change(update: Update) -> Change {
     match update {
-        Update::Write(body) => Change::Write(body),
+        Update::Write(body) | Update::Blind(body) => Change::Write(body),
         Update::Modify(function) => Change::Modify(function),
         Update::Fenced { fence, update } => Change::Fenced { fence, change: Box::new(change(*update)) },
     }

@@ -5,6 +5,7 @@ import itertools
 import json
 import random
 import re
+import shlex
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -182,6 +183,44 @@ def test_the_contexts_of_a_write_and_of_its_repeat_replace_what_they_have_seen(n
     assert value(nodes, "cart") == "milk"
     assert nodes.http("PUT", "/v1/kv/default/cart", data="eggs", headers={"Quorate-Context": first}).ok
     assert value(nodes, "cart") == "eggs"
+
+
+def test_a_write_with_a_context_needs_only_a_majority_after_a_restart(tmp_path: Path):
+    with Nodes(tmp_path, tls=False) as nodes:
+        restart_ahead(nodes, 0)
+        nodes.kill(3)
+        eventually(lambda: nodes.http("DELETE", "/v1/kv/default/cart").ok)
+        seen = nodes.http("GET", "/v1/kv/default/cart").headers["Quorate-Context"]
+        eventually(lambda: send(nodes, put("cart", "milk"), "order 1", Quorate_Context=seen).ok)
+        assert send(nodes, put("cart", "milk"), "order 1", 2, Quorate_Context=seen).ok
+        assert nodes.run("get", "cart") == "milk"
+
+
+@pytest.mark.parametrize(
+    ("words", "other"),
+    [
+        ("put KEY 5", "put KEY 6"),
+        ("del KEY", "put KEY 6"),
+        ("incr KEY 5", "incr KEY 6"),
+        ("cas KEY --expect value:1 --set 5", "cas KEY --expect value:1 --set 6"),
+        ("expire KEY 1h", "persist KEY"),
+        ("txn 'incr KEY 5'", "txn 'incr KEY 6'"),
+    ],
+)
+def test_the_command_line_repeats_a_write_under_its_idempotency_key(nodes: Nodes, words: str, other: str):
+    key = f"shell:{words.split()[0]}"
+    words, other = ([*shlex.split(it.replace("KEY", key)), "--idempotency-key", key] for it in (words, other))
+    nodes.run("put", key, "1")
+    nodes.run(*words)
+    nodes.run("put", key, "later")
+    nodes.run(*words)
+    assert "other content" in nodes.run(*other, code=1)
+    assert (value(nodes, key), nodes.run("ttl", key, "--output", "raw")) == ("later", "")
+
+
+def test_the_command_line_pushes_an_entry_once(nodes: Nodes):
+    texts = "order 1", "order 1", "order 2"
+    assert [nodes.run("log", "push", "sales", "tea", "--idempotency-key", it).strip() for it in texts] == ["0", "0", "1"]
 
 
 def test_the_operation_of_an_unknown_outcome_leads_to_the_receipt(tmp_path: Path):

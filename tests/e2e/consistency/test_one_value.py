@@ -4,6 +4,7 @@ import contextlib
 import importlib
 import json
 import os
+import shlex
 import subprocess
 import sys
 from random import Random
@@ -69,6 +70,22 @@ def test_puts_that_have_not_seen_each_other_leave_one_value(cluster, kv, doors):
     assert cluster.connect()("INCR", "plain:redis") == 21
 
 
+def test_a_plain_put_that_travels_in_a_transaction_leaves_one_value(cluster, kv):
+    far, redis = kv.using(via="n2"), cluster.connect(node=2)
+    puts = {
+        "named": lambda key: far.put(key, 20, idempotency_key="order 1"),
+        "mset": lambda key: redis("MSET", key, 20, f"{key}:other", 1),
+        "exec": lambda key: [redis(*it) for it in (["MULTI"], ["SET", key, 20], ["INCR", f"{key}:other"], ["EXEC"])],
+        "script": lambda key: redis("EVAL", "return redis.call('set', KEYS[1], 20)", 1, key),
+    }
+    with cluster.fault("partition n1|n2,n3"):
+        for key, put in {**puts, "native": lambda key: far.commit().put(key, 20).send()}.items():
+            kv.using(via="n1").put(f"travels:{key}", 10, level="one")
+            put(f"travels:{key}")
+    assert {key: kv.read(f"travels:{key}", level="all").values for key in puts} == {key: [b"20"] for key in puts}
+    assert kv.read("travels:native", level="all").values == [b"10", b"20"], "a transaction is like a write with a context"
+
+
 def test_a_later_plain_put_hides_no_write_with_a_context(cluster, kv):
     seen = kv.read("mixed").context
     with cluster.fault("partition n1|n2,n3"):
@@ -96,22 +113,53 @@ def test_http_lists_siblings_only_for_a_reader_that_asks(cluster, kv):
     assert "Quorate-Context" not in plain.headers, "a write with that context would replace values that nobody has seen"
     assert [it["value"] for it in requests.get(url, {"siblings": "true"}).json()["siblings"]] == ["170", "250"]
     assert requests.get(url, headers={"Accept": "multipart/mixed"}).status_code == 300
-    for words in ["GET", "http"], ["STRLEN", "http"], ["GETDEL", "http"], ["INCR", "http"]:
-        assert requests.post(f"{cluster.url(2)}/v1/command", json.dumps(words)).status_code == 409, words
-    assert kv.read("http").values == [b"170", b"250"]
     assert requests.post(f"{cluster.url(2)}/v1/command", json.dumps(["SET", "http", "1"])).ok
     assert kv.get("http") == b"1"
 
 
+@pytest.mark.parametrize("command", ["GET", "STRLEN", "GETDEL", "INCR", "DECRBY 2", "APPEND 0", "EXPIRE 100", "PERSIST"])
+def test_no_command_takes_one_sibling_for_the_value(cluster, kv, command):
+    name, *arguments = command.split()
+    refusals = {
+        "redis": lambda *words: cluster.connect()(*words).startswith("-CONFLICT"),
+        "http": lambda *words: requests.post(f"{cluster.url(2)}/v1/command", json.dumps(words)).status_code == 409,
+        "call": lambda *words: shell(cluster, "call", *words) == (5, ""),
+    }
+    for door, refuses in refusals.items():
+        key = f"{name}:{door}"
+        edit_twice(kv, key)
+        # The first command finds the siblings outside the key's Paxos state, and the second inside.
+        assert refuses(name, key, *arguments) and refuses(name, key, *arguments), door
+        assert kv.read(key).values == [b"170", b"250"]
+
+
+@pytest.mark.parametrize("was_read", [False, True])
+def test_del_removes_all_siblings(cluster, kv, was_read):
+    for delete in lambda: cluster.connect()("DEL", "gone") == 1, lambda: shell(cluster, "call", "DEL", "gone")[0] == 0:
+        edit_twice(kv, "gone")
+        assert len(kv.read("gone", level="linearizable" if was_read else "all").values) == 2
+        assert delete() and kv.read("gone").values == []
+
+
+def test_the_command_line_advises_a_command_that_replaces_siblings(cluster):
+    assert shell(cluster, "bucket", "create", "advised")[0] == 0
+    place = "p$x y", "--bucket", "advised"
+    assert [shell(cluster, "put", *place, "--concurrent", value)[0] for value in "12"] == [0, 0]
+    assert [shell(cluster, command, *place)[0] for command in ("incr", "persist")] == [5, 5]
+    get = [os.environ["QUORATE"], "--cluster", cluster.seeds, "get", *place]
+    advice = subprocess.run(get, capture_output=True, text=True).stderr.splitlines()[-1]
+    assert shell(cluster, *shlex.split(advice[advice.index("put ") :]))[0] == 0
+    assert shell(cluster, "get", *place) == (0, "VALUE")
+
+
 def test_redis_drops_no_sibling_unless_a_weaker_level_is_named(cluster, kv):
     edit_twice(kv, "redis")
+    edit_twice(kv, "taken")
     redis = cluster.connect(node=3)
-    script = "return redis.call('get', KEYS[1])"
-    for command in "GET redis", "MGET redis other", "INCR redis", "APPEND redis 0", "EXPIRE redis 100", "GETDEL redis":
-        assert redis(*command.split()).startswith("-CONFLICT"), command
-    assert "CONFLICT" in redis("EVAL", script, 1, "redis")
+    assert redis("MGET", "redis", "other").startswith("-CONFLICT")
+    assert "CONFLICT" in redis("EVAL", "return redis.call('get', KEYS[1])", 1, "redis")
     assert kv.read("redis").values == [b"170", b"250"]
-    assert (redis("QUORATE", "LEVEL", "quorum"), redis("GET", "redis")) == ("OK", "250")
+    assert (redis("QUORATE", "LEVEL", "quorum"), redis("GET", "redis"), redis("GETDEL", "taken")) == ("OK", "250", "250")
     assert (redis("QUORATE", "LEVEL", "default"), redis("SET", "redis", 1), redis("INCR", "redis")) == ("OK", "OK", 2)
 
 

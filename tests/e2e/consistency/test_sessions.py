@@ -55,7 +55,7 @@ def test_a_named_write_with_a_context_leaves_one_version(call):
     assert call("GET", level="all").text == "eggs"
     assert call("PUT", "jam", key="order", context=context).status_code == 422
     assert call("PUT", "jam", key="second order", context=context).ok
-    both = call("GET", level="all").json()
+    both = call("GET", level="all", suffix="?siblings=true").json()
     assert [it["value"] for it in both["siblings"]] == ["eggs", "jam"]
     assert call("DELETE", key="third order", context=both["context"]).ok
     assert call("GET").status_code == 404

@@ -33,17 +33,18 @@ def test_settle_says_what_became_of_an_unknown_write(cluster):
 @pytest.mark.parametrize("bucket", ["default", "strict"])
 def test_a_write_is_sent_again_after_504_and_applied_once(cluster, bucket):
     first, second = (f"{cluster.url(node)}/v1/kv/{bucket}/again" for node in (1, 2))
-    headers = {}
+    # A node that is cut off stores no write at `quorum`, and knows that.
+    headers, level = {}, {"level": "r2w2"} if bucket == "default" else {}
 
     def unknown():
         context = requests.put(first, "old").headers["Quorate-Context"]
         headers["Quorate-Context"] = context if bucket == "default" else None
         with cluster.fault("partition n1|n2,n3"):
-            answer = requests.put(first, "new", headers=headers)
+            answer = requests.put(first, "new", params=level, headers=headers)
         return answer.status_code == 504 and answer.json()
 
     problem = eventually(unknown)
     assert problem["outcome"] == "unknown"
     headers["Idempotency-Key"] = problem["operation"]
-    assert requests.put(second, "new", headers=headers).status_code == 204
+    assert requests.put(second, "new", params=level, headers=headers).status_code == 204
     assert requests.get(first).text == "new"

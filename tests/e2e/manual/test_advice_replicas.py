@@ -116,7 +116,7 @@ def test_siblings_that_no_message_can_carry_are_replaced(shop):
         for node, number in itertools.product(ALL, range(12)):
             value = f"{node}.{number}".ljust(2**20)
             assert shop.http("PUT", f"{path}?level=one", node=node, data=value, headers=headers).ok
-        saved = shop.http("GET", f"{path}?level=one").json()["siblings"]
+        saved = shop.http("GET", f"{path}?level=one&siblings=true").json()["siblings"]
         assert len(saved) == 12
     shop.until_ready()
     shop.do("sync")

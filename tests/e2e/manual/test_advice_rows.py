@@ -19,6 +19,7 @@ CONTENDED = "tests/e2e/clients/test_python.py::test_a_transaction_says_that_it_r
 UNDO = "tests/e2e/storage/test_undo_faults.py"
 INPUTS, GUARDS = "tests/e2e/storage/test_backup_inputs.py", "tests/e2e/storage/test_backup_guards.py"
 ADMIN, CLIENT_API = "tests/processes/admin.rs", "tests/processes/client_api"
+OTHER_CONTENT = "tests/e2e/consistency/test_idempotency.py::test_the_same_text_with_other_content_is_refused"
 # Rows that another test provokes and cures.
 ELSEWHERE = {
     "is encrypted with another key": REFUSED,
@@ -54,6 +55,8 @@ ELSEWHERE = {
     "exit 7": "tests/e2e/manual/test_advice_clients.py::test_a_write_without_an_answer_is_repeated_under_its_id",
     "-UNKNOWN": f"{UNKNOWN}::test_settle_says_what_became_of_an_unknown_write",
     "-MOVED": "tests/e2e/redis/test_cut_off.py::test_no_command_of_a_cluster_client_fails_or_counts_twice",
+    "HTTP 422": OTHER_CONTENT,
+    "its idempotency key was used for a write with other content": OTHER_CONTENT,
     "HTTP 504": f"{UNKNOWN}::test_a_write_is_sent_again_after_504_and_applied_once",
     "*replace*": "tests/e2e/manual/test_advice_directories.py::test_a_damaged_directory_is_replaced",
     "*give up*": f"{MEMBERS}::test_one_message_leads_to_the_next_until_a_lost_node_is_replaced",
@@ -117,7 +120,7 @@ CURE_ONLY = {
     "others were updating": (
         "only Rust programs get it",
         "client/tests/client/linearizable.rs"
-        "::many_updates_of_one_key_at_linearizable_come_to_their_turn_and_lose_nothing",
+        "::many_updates_of_one_key_that_name_no_level_come_to_their_turn_and_lose_nothing",
     ),
     "the store failed": (
         "the disk must fail after the database is open, and before the node listens",

@@ -13,13 +13,11 @@ use tokio::time::{Instant, sleep};
 use super::data::entry_scan::Scan;
 use super::dispatch::one_key::{Method, OnKeys, counted};
 use super::table::{self, Run};
-use crate::failure::Kind;
 use crate::idempotency::IdempotencyKey;
-use crate::redis::engine::{Cell, RETRY_TIMEOUT, Step, newest, peek, run_remotely, write_back};
-use crate::redis::resp::{Answer, Error, Reply};
+use crate::redis::engine::{Cell, Edit, RETRY_TIMEOUT, Step, newest, peek, run_remotely, write_back};
+use crate::redis::resp::{Answer, Error, Reply, SIBLINGS};
 
 const NO_STEP: Error = Error::invalid("this command is no step on a collection, such as HSET, SREM or RPUSH");
-const SIBLINGS: Error = Error::new(Kind::Conflict, "the key has siblings: read them, and write with that context");
 
 /// The reply of a command. In JSON, bytes that are not text are `{"base64": ..}`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +41,9 @@ pub enum CallError {
     /// Nothing was applied, because the command conflicts with the key's current value.
     #[error("{0}")]
     Conflict(String),
+    /// Nothing was applied, because the command needs the key's value, and the key has several.
+    #[error("the key has siblings: read them, and write with that context")]
+    Siblings,
     /// Nothing was applied, because a later holder of the lock has written the key.
     #[error("{}", Inapplicable::LockLost)]
     Fenced,
@@ -56,7 +57,7 @@ impl From<Error> for CallError {
         match &error {
             Error::Request(failed, _) => Self::Failed(failed.error.clone()),
             Error::Contended | Error::Inapplicable(Inapplicable::WrongType) => Self::Conflict(error.to_string()),
-            _ if error == SIBLINGS => Self::Conflict(error.to_string()),
+            _ if error == SIBLINGS => Self::Siblings,
             Error::Inapplicable(Inapplicable::LockLost) => Self::Fenced,
             _ => Self::Refused(error.to_string()),
         }
@@ -188,7 +189,8 @@ async fn update(bucket: &Bucket, step: Step, key: &Bytes, args: &[Bytes]) -> Ans
     while since.elapsed() < bucket.stretched(RETRY_TIMEOUT) {
         let begun = Instant::now();
         let (answer, token, mut cell) = run_remotely(bucket, key, now_ms(bucket), |cell| step(cell, args)).await?;
-        check_siblings(bucket, key, if cell.was_read { cell.siblings } else { 0 }).await?;
+        let needs_value = cell.was_read && !matches!(cell.native, Some(Edit(Command::Delete, _)));
+        check_siblings(bucket, key, if needs_value { cell.siblings } else { 0 }).await?;
         match (cell.native.take(), write_back(bucket, key, token, cell).await) {
             (Some(edit), Err(Error::Contended)) => return edit.answer()(bucket.edit(key, edit.0).await),
             (None, Err(Error::Contended)) => sleep(begun.elapsed().mul_f64(rand::random())).await,

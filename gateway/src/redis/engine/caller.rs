@@ -6,19 +6,14 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use quorate_client::{Bucket, Client, Level, Reason, ScopedLevel, Sibling};
+use quorate_client::{Bucket, Client, Commit, Level, Reason, ScopedLevel, Sibling};
 use quorate_protocol::admission::users::{Principal, Right};
 use quorate_server::{Auditor, ConnectionSlot, LocalNode};
 
 use super::{Cell, Gateway, newest};
 use crate::direct::DirectRead;
-use crate::failure::Kind::{Conflict, Denied, NotLoggedIn};
-use crate::redis::resp::Error;
-
-const SIBLINGS: Error = Error::new(
-    Conflict,
-    "the key has several values: QUORATE SIBLINGS shows them, QUORATE PUT with that context replaces them",
-);
+use crate::failure::Kind::{Denied, NotLoggedIn};
+use crate::redis::resp::{Error, SIBLINGS};
 
 /// A connection's current bucket, level and login.
 pub(crate) struct Caller {
@@ -103,6 +98,11 @@ impl Caller {
     pub(crate) fn cell(&self, siblings: &[Sibling]) -> Result<Cell, Error> {
         self.check_siblings(self.db, siblings.len())?;
         Ok(Cell::new(newest(siblings), self.gateway.node.now_ms()))
+    }
+
+    /// Begins a transaction that writes. A `SET` in it is a plain put, as it is alone.
+    pub(crate) fn commit(&self) -> Commit {
+        self.bucket.commit().until_written().with_plain_puts(self.gateway.version().has_plain_values())
     }
 
     pub(crate) fn takes_blind_writes(&self) -> bool {

@@ -171,9 +171,14 @@ impl From<String> for Error {
     }
 }
 
+pub(crate) const SIBLINGS: Error = Error::new(
+    Kind::Conflict,
+    "the key has several values: QUORATE SIBLINGS shows them, QUORATE PUT or DEL with that context replaces them",
+);
+
 impl From<Inapplicable> for Error {
     fn from(why: Inapplicable) -> Self {
-        Self::Inapplicable(why)
+        if why == Inapplicable::Siblings { SIBLINGS } else { Self::Inapplicable(why) }
     }
 }
 

@@ -10,7 +10,7 @@
 //! - *Upon removing another node's count*: note how much was removed. That node may be adding to it right now.
 //! - Only that node drops such a note, once it has no count there. After a crash it is another node in this sense.
 //! - *Upon a retry that finds an entry of an earlier attempt*: count that entry in the result as that attempt did.
-//! - A Paxos write keeps no count. It puts the sum.
+//! - A Paxos write keeps no count. It puts the sum. If it builds on the plain value, it refuses a key with siblings.
 //! - An operation first removes what has expired. Only Paxos does so with entries and counts: a single node may have
 //!   missed a later date. A collection without entries has no expiry.
 
@@ -259,7 +259,19 @@ impl<'a> Editor<'a> {
         self.writer.options.has(defect)
     }
 
+    /// Whether a command would build on one of several plain values, and drop the others.
+    fn would_drop_siblings(&self, command: &Command) -> bool {
+        let has_several = || self.content.kind() == Some(None) && self.content.values().nth(1).is_some();
+        matches!(command, Command::Add(Counter::Value, _) | Command::Expire(_) | Command::Take)
+            && self.writer.is_paxos()
+            && self.pager.version().has_plain_values()
+            && (self.content.is_hidden() || has_several())
+    }
+
     fn run(&mut self, command: &Command) -> EditResult {
+        if self.would_drop_siblings(command) {
+            return Err(Inapplicable::Siblings);
+        }
         if self.content.is_hidden() {
             self.erase_hidden(command);
         }

@@ -77,7 +77,7 @@ impl Caller {
 
     /// Sets the given pairs of key and value, or deletes the given keys, in one commit.
     async fn write_in_bulk(&self, shape: Shape, args: &[Bytes]) -> Answer {
-        let (mut commit, mut deleted) = (self.bucket.commit().until_written(), BTreeSet::new());
+        let (mut commit, mut deleted) = (self.commit(), BTreeSet::new());
         for part in shape.split(args) {
             commit = match part {
                 [key, value] => commit.put(key, value.clone()),

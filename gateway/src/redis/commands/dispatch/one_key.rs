@@ -15,7 +15,7 @@ use crate::redis::commands::data::collections::{Planned, number};
 use crate::redis::commands::data::reads::Asked;
 use crate::redis::commands::data::strings::amount;
 use crate::redis::engine::{Blind, Caller, Cell, Edit, JobKind, Step, Target, peek};
-use crate::redis::resp::{Answer, Error, NO_INTEGER, OK, Reply, Rest, is_inapplicable};
+use crate::redis::resp::{Answer, Error, NO_INTEGER, OK, Reply, Rest, SIBLINGS, is_inapplicable};
 
 /// A command that does the same to each of its keys.
 #[derive(Clone, Copy)]
@@ -193,7 +193,7 @@ impl Caller {
     }
 
     /// Reads and writes a key, as a transaction. A node's own operation takes over where that cannot succeed, and where
-    /// the transaction's read would need a round of its own.
+    /// the transaction's read would need a round of its own. Of a key with siblings, a node runs only a delete.
     async fn update(self: &Arc<Self>, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
         let native = {
             // The cell may become large, so drop it before the command waits.
@@ -201,21 +201,24 @@ impl Caller {
             step(&mut trial, args).ok().and(trial.native)
         };
         let run_natively = async |edit| self.send(&self.bucket.clone().level(Level::Linearizable), key, edit).await;
-        let native = match native {
-            Some(edit) if self.has_eventual_value(key) => return Box::pin(run_natively(edit)).await,
-            native => native,
+        let transact = |has_fallback| {
+            let (name, args) = ((self.db, key.clone()), args.to_vec());
+            Box::pin(self.transact(JobKind::Update { has_fallback }, vec![(name.clone(), true)], move |space| {
+                let cell = space.cell_in(name.clone())?;
+                // A compare-and-set that fails would load the entries.
+                if has_fallback && cell.is_paged() { Err(Error::Contended) } else { step(cell, &args) }
+            }))
         };
-        let (has_fallback, name, args) = (native.is_some(), (self.db, key.clone()), args.to_vec());
-        let answer = self.transact(JobKind::Update { has_fallback }, vec![(name.clone(), true)], move |space| {
-            let cell = space.cell_in(name.clone())?;
-            // A compare-and-set that fails would load the entries.
-            if has_fallback && cell.is_paged() { Err(Error::Contended) } else { step(cell, &args) }
-        });
-        match (answer.await, native) {
-            (Err(error), Some(edit)) if error == Error::Contended || error.is_disk_full() => {
-                Box::pin(run_natively(edit)).await
+        let Some(edit) = native else { return transact(false).await };
+        if !self.has_eventual_value(key) {
+            match transact(true).await {
+                Err(error) if error == Error::Contended || error == SIBLINGS || error.is_disk_full() => {}
+                answer => return answer,
             }
-            (answer, _) => answer,
+        }
+        match Box::pin(run_natively(edit)).await {
+            Err(error) if error == SIBLINGS && self.shows_newest() => transact(false).await,
+            answer => answer,
         }
     }
 

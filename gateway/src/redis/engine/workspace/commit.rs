@@ -130,7 +130,7 @@ impl Workspace {
     }
 
     async fn write(&mut self, caller: &Caller) -> Result<(), Error> {
-        let (mut commit, count) = (caller.bucket.commit().until_written(), self.copies.len());
+        let (mut commit, count) = (caller.commit(), self.copies.len());
         let (mut bulk, mut entries) = (self.bulk(caller), 0);
         let reads = if bulk.is_none() { self.take_reads(caller) } else { Vec::new() };
         if !reads.is_empty() {
