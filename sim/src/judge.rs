@@ -31,7 +31,7 @@ pub struct Violation {
 
 /// The kinds of violation that a history alone does not show. Either the error is in neither an answer nor a replica's
 /// final state, or values must be read as sets and counters to see it.
-const BEYOND_HISTORY: [&str; 69] = [
+const BEYOND_HISTORY: [&str; 71] = [
     "retry-left-sibling",
     "feed-skipped",
     "feed-went-back",
@@ -60,6 +60,8 @@ const BEYOND_HISTORY: [&str; 69] = [
     "founded-twice",
     "ready-too-early",
     "not-upgraded",
+    "context-write-hidden",
+    "blind-puts-conflict",
     "liveness",
     "collection-wrong",
     "command-not-once",

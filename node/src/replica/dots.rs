@@ -121,7 +121,7 @@ impl Minter<'_> {
 }
 
 /// Takes out of a write what this replica has purged.
-fn leave_out_purged(purged: &Purged, record: &KeyRecord, write: &mut Mint, options: Options) {
+pub fn leave_out_purged(purged: &Purged, record: &KeyRecord, write: &mut Mint, options: Options) {
     let Basis { found, session, retry, .. } = &mut *write.basis;
     if let Some(left) = found.as_ref().and_then(|found| purged.left_of(found)) {
         *found = Some(left);

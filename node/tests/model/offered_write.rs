@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;
 
 use quorate_anti_entropy::tombstones::{Purge, Purged};
+use quorate_node::replica::dots::leave_out_purged;
 use quorate_protocol::ids::Series;
 use quorate_protocol::machine::{Effect, Input, Outbox, Timer};
 use quorate_protocol::notes::Notes;
@@ -76,6 +77,8 @@ struct State {
     is_dot_split: bool,
     now: u64,
     is_acknowledged: bool,
+    /// Whether the retry could not learn of all attempts, since the replicas had forgotten.
+    is_unsure: bool,
     /// Whether the delete began after the acknowledgement, or had read the write before the retry began.
     is_deleted_for_good: bool,
     has_delete: bool,
@@ -139,10 +142,15 @@ impl Scenario {
 }
 
 impl State {
-    fn store(&mut self, at: usize, delta: &Siblings) {
+    fn purged(&self) -> Purged {
         let mut purged = Purged::default();
         purged.add(self.purged.clone().map(Purge::whole).as_ref());
-        self.replicas[at].merge(purged.left_of(delta).as_ref().unwrap_or(delta));
+        purged
+    }
+
+    fn store(&mut self, at: usize, delta: &Siblings) {
+        let left = self.purged().left_of(delta);
+        self.replicas[at].merge(left.as_ref().unwrap_or(delta));
     }
 
     /// Stores what an attempt has sent or minted.
@@ -184,12 +192,14 @@ impl State {
         recalled.into_iter().fold(reply, |reply, (recalled, stored)| reply.recalling(recalled, stored, VERSION))
     }
 
-    fn mint(&mut self, at: usize, write: &Mint, scenario: Scenario) -> Vec<Input> {
+    fn mint(&mut self, at: usize, write: &mut Mint, scenario: Scenario) -> Vec<Input> {
         if at == 0 && self.now > BEGIN_BY && !matches!(write.basis.minting, Minting::Accepted(_)) {
             return Vec::new();
         }
         let mut record = KeyRecord { eventual: self.replicas[at].clone(), ..KeyRecord::default() };
         let (me, options) = (NodeId(at as u64), scenario.options);
+        self.is_unsure |= write.basis.retry.as_ref().is_some_and(|retry| !retry.is_complete);
+        leave_out_purged(&self.purged(), &record, write, options);
         let minted = WorkingSet::new(VERSION, options)
             .run(&|_| None, |pager| mint(&mut record, me, None, write, options, &mut Notes::default(), pager));
         match minted.expect("it needs no page") {
@@ -215,7 +225,7 @@ impl State {
                     inputs.push(Input::Reply { from: to, reply: self.serve(attempt, request, scenario) });
                 }
                 Effect::Send { to, request } => self.requests.push((attempt, to.0 as usize, request)),
-                Effect::Mint { mint, .. } => inputs.extend(self.mint(attempt, &mint, scenario)),
+                Effect::Mint { mut mint, .. } => inputs.extend(self.mint(attempt, &mut mint, scenario)),
                 // Only the answer to the last attempt ends the write.
                 Effect::Finish(Ok(_)) => self.is_acknowledged |= attempt == 1 || self.attempts[1].is_none(),
                 _ => {}
@@ -324,10 +334,12 @@ impl State {
         let healed = self.healed();
         let has_value = holds(&healed, OLD) || holds(&healed, OFFERED) || (scenario.is_blind && holds(&healed, OTHER));
         let reads = || MAJORITIES.into_iter().map(|majority| self.read(majority));
+        // A blind retry that is unsure must spare what may have been written since its first attempt.
+        let has_replaced = self.is_acknowledged && !(self.is_unsure && scenario.is_blind);
         let rules = [
             (self.is_dot_split, "a dot stands for two deltas"),
             (!has_value && !self.has_delete, "a value is lost"),
-            (self.is_acknowledged && reads().any(|read| holds(&read, OLD)), "the old value is not replaced"),
+            (has_replaced && reads().any(|read| holds(&read, OLD)), "the old value is not replaced"),
             (self.is_deleted_for_good && holds(&healed, OFFERED), "a deleted value is back"),
         ];
         rules.into_iter().find_map(|(is_broken, rule)| is_broken.then_some(rule))
@@ -365,7 +377,8 @@ fn an_offered_write_replaces_the_old_value_and_is_not_lost_to_the_next_write() {
 fn no_attempt_returns_after_a_delete_whatever_is_forgotten_moved_or_purged() {
     let states = [Beside::Delete, Beside::Restarts, Beside::Move, Beside::Purge]
         .map(|beside| [true, false].map(|is_blind| explore(is_blind, beside, None)));
-    assert_eq!(states, [[Ok(0), Ok(0)], [Ok(0), Ok(0)], [Ok(0), Ok(0)], [Ok(0), Ok(0)]]);
+    let expected = [[69_711, 57_810], [222_203, 190_072], [71_367, 59_256], [71_120, 59_099]];
+    assert_eq!(states, expected.map(|it| it.map(Ok)));
 }
 
 #[test]
