@@ -80,6 +80,8 @@ defects! {
         "A replica removes its record of a deleted key after one yes from each of the others, given at different times."
     PurgedValueTaken "purged-value-taken"
         "A replica that has removed its record of a deleted key takes an old value of the key that comes late."
+    PurgedDuringRead "purged-during-read"
+        "A read merges an old value with the empty reply of a replica that has purged the key meanwhile."
     PurgedOpenRunWhole "purged-open-run-whole"
         "A purge takes the whole run of a node that is no home for deleted, also the dots that no home has seen."
     PurgedFallbackTrusted "purged-fallback-trusted"

@@ -102,7 +102,8 @@ impl<'a, E: Env> Effects<'a, E> {
                             if let (ReplicaRequest::QuorumRead { .. }, ReplicaReply::State { siblings }) =
                                 (&request, &reply)
                             {
-                                task.local = Some(siblings.clone());
+                                // A peer may still answer `Same` to the digest of an earlier local reply.
+                                task.local.get_or_insert_with(|| siblings.clone());
                             }
                             self.local_reply(task, reply, after)
                         }

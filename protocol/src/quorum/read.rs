@@ -11,6 +11,9 @@
 //!   level needs, the preferred ones first. A read at `one` or `rXwY` that was drawn for background repair asks the
 //!   others too, without waiting for them.
 //! - *Upon a refusal or an unreachable replica, and upon the hedge timer*: ask further ones.
+//! - *Upon a reply with a value, and another that lacks one of its actors*: ask the first replica again. The other may
+//!   have purged the key since the first has answered, and so forgotten what had replaced the value. A purge needs
+//!   every replica's word that the key is deleted, so the second reply does not have such a value.
 //! - *Upon enough replies* that cover what the session has seen: at levels that are not strict, answer, and send the
 //!   merge to stale replicas. At strict levels, send the merge to stale replicas first, and answer when enough replicas
 //!   hold it.
@@ -39,7 +42,7 @@ use crate::quorum::level::Level;
 use crate::quorum::size::ReadQuorum;
 use crate::quorum::tally::{Nodes, Progress, Tally};
 use crate::replica::{ReplicaReply, ReplicaRequest};
-use crate::version::context::Context;
+use crate::version::context::{Actor, Context};
 use crate::version::siblings::Siblings;
 
 /// Everything a coordinator needs to know before it starts a read.
@@ -97,6 +100,8 @@ pub struct Read {
     tally: Tally,
     /// Set once enough replies are in at a strict level: who holds the merge.
     holders: Option<Box<Holders>>,
+    /// Each replica that was asked again, with the other replica and the actor that this one had lacked.
+    doubts: BTreeSet<(NodeId, NodeId, Actor)>,
     /// Replicas with an unanswered repair.
     repairing: BTreeSet<NodeId>,
     reports: Reports,
@@ -123,6 +128,7 @@ impl Read {
             replies: SmallVec::new(),
             tally: plan.quorum.tally(plan.options),
             holders: None,
+            doubts: BTreeSet::new(),
             repairing: BTreeSet::new(),
             reports: Reports::new(homes, now),
             answered: false,
@@ -313,12 +319,41 @@ impl Read {
         if is_behind(&repair.merged) {
             return self.ask_for_more(out);
         }
+        if self.asks_again(now, out) {
+            return self.advance(now, out);
+        }
         if self.is_strict() && !self.plan.options.has(Defect::NoSynchronousRepair) {
             self.repair_first(now, repair, out);
         } else {
             self.succeed(now, repair.merged, repair.versions, out);
             self.repair_behind(out);
         }
+    }
+
+    /// Takes back the replies whose values another replica may have purged, and asks for new ones. Returns whether
+    /// there are any.
+    fn asks_again(&mut self, now: Tick, out: &mut Out) -> bool {
+        let mut doubted = BTreeSet::new();
+        // A reply that was there at once is older than all others. That is the reply of this node's replica.
+        let later = self.replies.iter().filter(|(node, _)| !self.reports.has_answered_at_once(*node));
+        for (other, known) in later.filter(|_| !self.plan.options.has(Defect::PurgedDuringRead)) {
+            for (holder, held) in self.replies.iter().filter(|(_, held)| held.has_value()) {
+                for actor in held.context().each_actor().filter(|actor| known.context().highest(*actor) == 0) {
+                    doubted.extend(self.doubts.insert((*holder, *other, actor)).then_some(*holder));
+                }
+            }
+        }
+        self.replies.retain(|(node, _)| !doubted.contains(node));
+        for &node in &doubted {
+            self.tally.retract(node);
+            self.reports.not_asked(node);
+            self.reports.asked(node);
+            out.push(Effect::Send { to: node, request: self.request() });
+        }
+        if doubted.iter().any(|node| *node != self.plan.me) {
+            self.arm_hedge(now, out);
+        }
+        !doubted.is_empty()
     }
 
     /// The session has seen more than the replies show.

@@ -106,6 +106,12 @@ impl Reports {
         self.of(node).map(|report| &report.status)
     }
 
+    /// Whether the replica has answered in the instant in which the operation began.
+    #[must_use]
+    pub fn has_answered_at_once(&self, node: NodeId) -> bool {
+        self.of(node).is_some_and(|report| report.status == ReplicaStatus::Answered && report.micros == 0)
+    }
+
     /// Whether a request to the replica is unanswered.
     #[must_use]
     pub fn is_waiting(&self, node: NodeId) -> bool {

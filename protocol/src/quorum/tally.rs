@@ -201,6 +201,13 @@ impl Tally {
         }
     }
 
+    /// Takes back a replica's yes.
+    pub fn retract(&mut self, node: NodeId) {
+        let others = Nodes::from_iter(self.homes.iter().filter(|it| *it != node && self.has(*it)));
+        (self.yes, self.counts) = Default::default();
+        others.into_iter().for_each(|it| self.yes(it));
+    }
+
     /// Counts a no, unless the replica has said yes.
     pub fn no(&mut self, node: NodeId) {
         if let Some(index) = self.homes.position(node).filter(|index| !self.yes.contains(*index)) {

@@ -23,7 +23,7 @@ macro_rules! told {
 }
 
 /// All planted bugs that have a script.
-pub const BUG_SCRIPTS: [BugScript; 52] = [
+pub const BUG_SCRIPTS: [BugScript; 53] = [
     told!(OldRoundJoined, "linearizable/joining_a_round_with_older_promises_is_caught"),
     told!(GoneDroppedAfterCrash, "versions/dropping_the_note_of_a_count_from_before_a_crash_is_caught"),
     told!(ReadContextNotPartial, "versions/taking_the_context_of_a_replica_with_a_gap_for_whole_is_caught"),
@@ -44,6 +44,7 @@ pub const BUG_SCRIPTS: [BugScript; 52] = [
     told!(FirstWordTrusted, "identity/trusting_the_first_word_about_a_disk_is_caught"),
     told!(PurgedOperationsForgotten, "linearizable/forgetting_the_operations_of_a_purged_key_is_caught"),
     told!(PurgedAskedOnce, "purge/asking_once_whether_a_key_is_deleted_is_caught"),
+    told!(PurgedDuringRead, "purge/reading_past_a_purge_is_caught"),
     told!(PurgedOpenRunWhole, "purge/purging_the_whole_run_of_a_fallback_is_caught"),
     told!(PurgedOpenRunUntold, "purge/not_telling_which_runs_are_open_is_caught"),
     told!(PurgedFallbackTrusted, "purge/ending_the_run_of_a_fallback_that_became_a_home_is_caught"),
