@@ -220,7 +220,7 @@ def test_the_command_line_repeats_a_write_under_its_idempotency_key(nodes: Nodes
 
 def test_the_command_line_pushes_an_entry_once(nodes: Nodes):
     texts = "order 1", "order 1", "order 2"
-    assert [nodes.run("log", "push", "sales", "tea", "--idempotency-key", it).strip() for it in texts] == ["0", "0", "1"]
+    assert [int(nodes.run("log", "push", "sales", "tea", "--idempotency-key", it)) for it in texts] == [0, 0, 1]
 
 
 def test_the_operation_of_an_unknown_outcome_leads_to_the_receipt(tmp_path: Path):

@@ -83,7 +83,7 @@ def test_a_plain_put_that_travels_in_a_transaction_leaves_one_value(cluster, kv)
             kv.using(via="n1").put(f"travels:{key}", 10, level="one")
             put(f"travels:{key}")
     assert {key: kv.read(f"travels:{key}", level="all").values for key in puts} == {key: [b"20"] for key in puts}
-    assert kv.read("travels:native", level="all").values == [b"10", b"20"], "a transaction is like a write with a context"
+    assert kv.read("travels:native", level="all").values == [b"10", b"20"], "a native transaction is no plain put"
 
 
 def test_a_later_plain_put_hides_no_write_with_a_context(cluster, kv):
@@ -117,7 +117,7 @@ def test_http_lists_siblings_only_for_a_reader_that_asks(cluster, kv):
     assert kv.get("http") == b"1"
 
 
-@pytest.mark.parametrize("command", ["GET", "STRLEN", "GETDEL", "INCR", "DECRBY 2", "APPEND 0", "EXPIRE 100", "PERSIST"])
+@pytest.mark.parametrize("command", ["GET", "STRLEN", "GETDEL", "INCR", "DECRBY 2", "APPEND 0", "EXPIRE 99", "PERSIST"])
 def test_no_command_takes_one_sibling_for_the_value(cluster, kv, command):
     name, *arguments = command.split()
     refusals = {
@@ -159,7 +159,8 @@ def test_redis_drops_no_sibling_unless_a_weaker_level_is_named(cluster, kv):
     assert redis("MGET", "redis", "other").startswith("-CONFLICT")
     assert "CONFLICT" in redis("EVAL", "return redis.call('get', KEYS[1])", 1, "redis")
     assert kv.read("redis").values == [b"170", b"250"]
-    assert (redis("QUORATE", "LEVEL", "quorum"), redis("GET", "redis"), redis("GETDEL", "taken")) == ("OK", "250", "250")
+    assert redis("QUORATE", "LEVEL", "quorum") == "OK"
+    assert (redis("GET", "redis"), redis("GETDEL", "taken")) == ("250", "250")
     assert (redis("QUORATE", "LEVEL", "default"), redis("SET", "redis", 1), redis("INCR", "redis")) == ("OK", "OK", 2)
 
 

@@ -47,7 +47,8 @@ fn a_plain_read_answers_first_and_repairs_behind() {
     for waiting in replicas.carry_out(NodeId(2), out.drain(), &mut answer) {
         let Waiting::Request { to, request } = waiting else { continue };
         for input in replicas.deliver(to, &request) {
-            machine.step(Tick(1), input, &mut out);
+            // The coordinator's own replica answers at once.
+            machine.step(Tick((to != NodeId(2)).into()), input, &mut out);
         }
     }
     let effects = out.drain();
@@ -142,9 +143,19 @@ fn a_value_that_one_replica_holds_is_shown_with_the_bug_that_does_not_wait_for_r
         let mut replicas = partly_written(1);
         replicas.options = options;
         let mut machine = Read::new(replicas.get(1, Level::Quorum), Tick(0));
-        let inputs = [Input::Start, reply_of(&mut replicas, 1), reply_of(&mut replicas, 2)];
+        let inputs = [Input::Start].into_iter().chain([1, 2, 1].map(|node| reply_of(&mut replicas, node)));
         assert_eq!(answer(&answered(&mut machine, inputs)).is_some(), shown, "{:?}", options.defect);
     }
+}
+
+#[test]
+fn a_value_is_not_shown_if_it_is_gone_when_its_replica_is_asked_again() {
+    let mut replicas = partly_written(1);
+    let mut machine = Read::new(replicas.get(1, Level::Counts { r: 2, w: 1 }), Tick(0));
+    let effects = answered(&mut machine, [Input::Start, reply_of(&mut replicas, 1), reply_of(&mut replicas, 2)]);
+    assert!(matches!(effects[..], [Effect::Send { to: NodeId(1), request: ReplicaRequest::Read { .. } }]));
+    let purged = Input::Reply { from: NodeId(1), reply: ReplicaReply::State { siblings: Siblings::empty() } };
+    assert!(answer(&answered(&mut machine, [purged])).expect("two have answered").siblings.is_empty());
 }
 
 /// While the second replica is being repaired, a hedged reply of the third shows a further value that only it has.
@@ -165,7 +176,7 @@ fn a_value_that_one_replica_holds_is_shown_with_the_bug_repair_enlarged_midway()
         let stored = Input::Reply { from: NodeId(2), reply: ReplicaReply::Stored };
         let (first, second, third) =
             (reply_of(&mut replicas, 1), reply_of(&mut replicas, 2), reply_of(&mut replicas, 3));
-        let inputs = [Input::Start, first, second, Input::Timer(Timer::Hedge), third];
+        let inputs = [Input::Start, first.clone(), second, first, Input::Timer(Timer::Hedge), third];
         let effects = answered(&mut machine, inputs.into_iter().chain(is_repaired.then_some(stored)));
         assert_eq!(
             answer(&effects).map(|answer| values(&answer.siblings)).unwrap_or_default(),
@@ -180,7 +191,7 @@ fn a_repair_of_a_further_reply_is_marked_like_those_before_it() {
     let mut replicas = partly_written(1);
     let mut machine = Read::new(replicas.get(1, Level::Quorum), Tick(0));
     let mut out = Outbox::default();
-    for input in [Input::Start, reply_of(&mut replicas, 1), reply_of(&mut replicas, 2), reply_of(&mut replicas, 3)] {
+    for input in [Input::Start].into_iter().chain([1, 2, 1, 3].map(|node| reply_of(&mut replicas, node))) {
         machine.step(Tick(1), input, &mut out);
     }
     let repairs = out.marks().into_iter().filter(|mark| *mark == Mark::BlockingRepair);
@@ -209,7 +220,8 @@ fn a_read_that_waits_for_all_its_repairs_answers_at_the_deadline_with_what_a_maj
     );
     let stored = Input::Reply { from: NodeId(2), reply: ReplicaReply::Stored };
     let (first, second, third) = (reply_of(&mut replicas, 1), reply_of(&mut replicas, 2), reply_of(&mut replicas, 3));
-    assert!(answer(&answered(&mut machine, [first, second, third, stored])).is_none(), "the third is being repaired");
+    let inputs = [first.clone(), second, first, third, stored];
+    assert!(answer(&answered(&mut machine, inputs)).is_none(), "the third is being repaired");
     let effects = answered(&mut machine, [Input::Timer(Timer::Deadline)]);
     assert_eq!(values(&answer(&effects).expect("a majority holds it").siblings), ["new"]);
     assert!(machine.is_done());
