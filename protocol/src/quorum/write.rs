@@ -100,7 +100,7 @@ pub struct Written {
     pub dot: Dot,
     /// A context that covers the write's own dot and the versions that the write had seen.
     pub context: Context,
-    /// Whether the context is partial: see [`Seen::Partial`](crate::replica::Seen::Partial).
+    /// Whether the context is partial: see [`Seen::Partial`].
     pub is_partial: bool,
     /// The result of the write's command, if the write had one.
     pub result: Option<Bytes>,
