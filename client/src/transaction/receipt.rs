@@ -1,5 +1,5 @@
-//! Writes with an idempotency key: each stores a [receipt](quorate_protocol::transaction::receipt), and a repeat is
-//! answered from it. Every interface reaches this module, since the gateways are clients too.
+//! Writes with an idempotency key: each stores a [receipt], and a repeat is answered from it. Every interface reaches
+//! this module, since the gateways are clients too.
 //!
 //! **Rules** for a write of one key:
 //! - Commit the write together with its receipt, which must be absent.

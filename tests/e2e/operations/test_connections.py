@@ -5,6 +5,7 @@ import resource
 
 import pytest
 
+from conftest import eventually
 from nodes import Nodes
 
 WORKERS = 3000
@@ -37,4 +38,4 @@ def test_the_log_names_the_limit_that_closes_connections(tmp_path):
     with single(tmp_path, "--set", "node.connections_max=4") as nodes:
         idle = [nodes.redis() for _ in range(40)]
         assert idle[-1]("PING") == "PONG"
-        assert 1 <= nodes.log().count("node.connections_max is reached") < 10
+        assert eventually(lambda: nodes.log().count("node.connections_max is reached")) < 10
