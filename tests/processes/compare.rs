@@ -120,19 +120,25 @@ async fn blind_updates_are_lost_where_contexts_and_cas_lose_none() {
 #[tokio::test]
 async fn writes_fail_to_replace_at_r2w2_and_not_at_quorum() {
     let _turn = heavy_turn().await;
-    let dir = tempfile::tempdir().expect("a directory");
     // On a busy machine, the nodes need over three seconds to notice a one-way cut.
-    let arguments = "--levels r2w2,quorum --faults one-way:n1>n2@1s-9s --seconds 10";
-    let ran = compare(dir.path(), &Vec::from_iter(arguments.split(' '))).await.exits(0);
-    let report = report(dir.path());
-    let history = std::fs::read_to_string(dir.path().join("history-quorum.jsonl")).expect("a history");
-    assert!(history.contains("\"cluster_version\":"), "the promise depends on it");
-    let [classic, strict] = levels(&report) else { panic!("two levels") };
-    assert!(number(classic, "/failed_to_replace/count") > 0, "{ran}");
-    assert!(
-        number(strict, "/failed_to_replace/judged") > 0 && number(strict, "/failed_to_replace/count") == 0,
-        "{ran}"
-    );
+    let arguments = "--levels r2w2,quorum --faults one-way:n1>n2@1s-9s --seconds 10 --mix 30r35w35c";
+    // Only the writes before the nodes notice the cut can fail, about four in a run. Some runs have none.
+    for _ in 0..4 {
+        let dir = tempfile::tempdir().expect("a directory");
+        let ran = compare(dir.path(), &Vec::from_iter(arguments.split(' '))).await.exits(0);
+        let report = report(dir.path());
+        let history = std::fs::read_to_string(dir.path().join("history-quorum.jsonl")).expect("a history");
+        assert!(history.contains("\"cluster_version\":"), "the promise depends on it");
+        let [classic, strict] = levels(&report) else { panic!("two levels") };
+        assert!(
+            number(strict, "/failed_to_replace/judged") > 0 && number(strict, "/failed_to_replace/count") == 0,
+            "{ran}"
+        );
+        if number(classic, "/failed_to_replace/count") > 0 {
+            return;
+        }
+    }
+    panic!("every write at r2w2 replaced what it should, in four runs");
 }
 
 #[tokio::test]
