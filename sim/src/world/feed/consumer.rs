@@ -150,8 +150,9 @@ impl Consumer {
     /// Finds a change that a replica holds, and that the replica's log would no longer deliver to the consumer.
     fn skipped(&self, world: &World, keyspace: BucketId, progress: &PartitionProgress) -> Option<Violation> {
         let (part, key) = ((keyspace, progress.partition), key_in(progress.partition));
-        let seen = &self.seen[&key.within(keyspace)];
-        progress.positions.iter().find_map(|(replica, position)| {
+        let (seen, away) = (&self.seen[&key.within(keyspace)], world.away());
+        // A refused copy of a disk repeats the positions of the lost log, and nobody reads the copy's log.
+        progress.positions.iter().filter(|(replica, _)| !away.contains(replica)).find_map(|(replica, position)| {
             let disk = world.nodes[replica].disk.durable();
             let header = disk.index.range(change_log::header(part)).map(|(row, value)| (row.clone(), value.clone()));
             let (feed, extent) = Extent::read(part, &Vec::from_iter(header))?;
@@ -206,7 +207,7 @@ impl World {
     /// write.
     pub(super) fn judge_learnt(&mut self) -> Option<Violation> {
         let (key, end) = (Key(1), self.now.after(DEADLINE_MICROS));
-        let homes = Some(self.placed(key).homes.clone()).filter(|_| self.away().is_empty())?;
+        let homes = self.away().is_empty().then(|| self.placed(key).homes.clone())?;
         let (node, stored) = (homes.as_slice()[0], key.within(self.layout().keyspace(BUCKET)?));
         let views = |world: &Self| Vec::from_iter(homes.iter().map(|it| world.nodes[&it].view(stored).eventual));
         let before = views(self);
