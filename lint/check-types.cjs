@@ -21,7 +21,7 @@ const options = {
   checkJs: true,
   strict: true,
   noEmit: true,
-  target: ts.ScriptTarget.ES2023,
+  target: ts.ScriptTarget.ES2025,
   module: ts.ModuleKind.Preserve,
   moduleDetection: isForBrowser ? ts.ModuleDetectionKind.Auto : ts.ModuleDetectionKind.Force,
   types: isForBrowser ? [] : ["node"],

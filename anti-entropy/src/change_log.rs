@@ -100,7 +100,7 @@ impl Extent {
         for segment in self.segments.drain(..count) {
             (self.start, freed_bytes) = (segment.end, freed_bytes + segment.bytes);
         }
-        let put = Some((index::at(LOG, part, &[EXTENT]), postcard::to_stdvec(self).expect("these are numbers")));
+        let put = Some((index::at(LOG, part, &[EXTENT]), postcard::to_vec(self).expect("these are numbers")));
         LogWrite { remove: (count > 0).then(|| from..above(part, self.start).start), put, freed_bytes }
     }
 

@@ -35,7 +35,7 @@ impl Hint {
     /// Returns how many bytes the hint takes when it is stored.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        postcard::experimental::serialized_size(self).map_or(u64::MAX, |bytes| bytes as u64)
+        postcard::serialized_size(self).map_or(u64::MAX, |bytes| bytes as u64)
     }
 
     /// Whether the hint may be dropped because of its age alone.

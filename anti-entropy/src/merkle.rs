@@ -124,7 +124,7 @@ pub fn print(key: &[u8], record: &KeyRecord) -> u64 {
     }
     // A dot identifies a version, so the value is not hashed. Some replicas may have dropped an expiring one already.
     let stays = |(dot, version): (Dot, &Version)| version.body.expires_ms().is_none().then_some(dot);
-    let live: SmallVec<[Dot; 4]> = versions.live().filter_map(stays).collect();
+    let live: SmallVec<Dot, 4> = versions.live().filter_map(stays).collect();
     let items = || versions.item_dots().map(|dot| dot.n).chain(versions.roots().map(|root| root.id.0 as u64));
     let items = if versions.is_plain() { 0 } else { items().fold(0, u64::wrapping_add) };
     let mut bytes = encode(&key.len(), Vec::with_capacity(TYPICAL_BYTES)).expect("it is a number");
@@ -140,7 +140,7 @@ fn missed_writes_hash(seen: &Context, seen_by_paxos: &Context) -> u64 {
         return 0;
     }
     let seen = seen.without_actors(|actor| matches!(actor, Actor::Chain(_)));
-    xxh3_64(&postcard::to_stdvec(&seen).expect("a context has a known length"))
+    xxh3_64(&postcard::to_vec(&seen).expect("a context has a known length"))
 }
 
 /// The effect of a change of a key's record on the Merkle tree and on the [index](crate::index).

@@ -257,8 +257,8 @@ impl Archive {
     }
 
     fn encode_page(&self, entries: &[Entry]) -> Bytes {
-        let plain = postcard::to_stdvec(entries).expect("records can be written");
-        self.identities.encrypt(lz4_flex::compress_prepend_size(&plain))
+        let plain = postcard::to_vec(entries).expect("records can be written");
+        self.identities.encrypt(lz4_flex::block::compress_prepend_size(&plain))
     }
 
     pub(crate) async fn add_page(&self, backup: u32, entries: &[Entry]) -> Result<Page, ArchiveError> {
@@ -278,7 +278,7 @@ impl Archive {
             None => self.stored_page(backup, page).await?,
         };
         let bytes = if bytes.starts_with(MAGIC) { self.identities.decrypt(&file, &bytes)? } else { bytes };
-        let plain = lz4_flex::decompress_size_prepended(&bytes).ok();
+        let plain = lz4_flex::block::decompress_size_prepended(&bytes).ok();
         plain.and_then(|plain| postcard::from_bytes(&plain).ok()).ok_or_else(|| damaged("damaged"))
     }
 

@@ -60,6 +60,7 @@ impl FromStr for Identities {
 impl Identities {
     /// The text of an identity file with a new key.
     #[must_use]
+    #[expect(deprecated, reason = "backup format 3 has X25519 keys, and the last release reads no others")]
     pub fn generate() -> String {
         format!("{}\n", Identity::generate().to_string().expose_secret())
     }

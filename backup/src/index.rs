@@ -194,7 +194,7 @@ impl Writer {
         sum: fn(&V) -> Option<u64>,
     ) -> Option<Link> {
         block.first_key_value()?;
-        let (encoded, offset) = (postcard::to_stdvec(block).expect("a map has a length"), self.pack.len() as u64);
+        let (encoded, offset) = (postcard::to_vec(block).expect("a map has a length"), self.pack.len() as u64);
         self.pack.extend_from_slice(&encoded);
         let (sum, pack) = (total(block.values().map(sum)), self.index.packs.len());
         Some(Link { sum, pack, offset, bytes: encoded.len() as u64, checksum: xxh3_64(&encoded) })

@@ -46,7 +46,7 @@ impl Sum {
     pub fn add(&mut self, Entry { name: (bucket, _, key), values }: &Entry) {
         self.keys += u64::from(!values.is_empty());
         for value in values {
-            let hash = blake3::hash(&postcard::to_stdvec(&(bucket, key, value)).expect("records can be written"));
+            let hash = blake3::hash(&postcard::to_vec(&(bucket, key, value)).expect("records can be written"));
             self.hashes =
                 self.hashes.wrapping_add(u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("32 bytes")));
         }
@@ -205,7 +205,7 @@ mod tests {
 
     use futures::stream::iter;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -12,7 +12,7 @@ use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::{Body, BucketId};
 use quorate_ring::{PartitionId, Partitions, RingEpoch};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::layers::{self, Reader};
 use crate::pass::{self, Interrupted, Source};

@@ -66,7 +66,6 @@ use error::CliError;
 use error::exit::Exit;
 
 /// Runs the command that the process's arguments name, and says how the process shall end.
-#[must_use]
 pub fn main() -> ExitCode {
     // The S3 client uses the default crypto provider.
     let _the_only_one = quorate_rpc::tls::provider().install_default();

@@ -151,7 +151,7 @@ impl Columns {
     /// An empty table. A heading that begins with `#` marks a right-aligned column of numbers.
     pub(crate) fn new(headings: &[&str]) -> Self {
         let mut table = Table::new();
-        table.load_preset(comfy_table::presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+        table.load_style(comfy_table::presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
         let numeric = headings.iter().map(|heading| heading.starts_with('#')).collect();
         let mut columns = Self { table, numeric };
         let row = columns.cells(headings.iter().map(|heading| heading.trim_start_matches('#').to_owned()));

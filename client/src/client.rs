@@ -602,7 +602,7 @@ impl Inner {
         let inner = Arc::clone(self);
         tokio::spawn(async move {
             let (snapshot, settings) = (inner.snapshot.load_full(), &inner.link_settings);
-            let channels = snapshot.links.values().filter_map(|link| link.live()).choose_multiple(&mut rand::rng(), 2);
+            let channels = snapshot.links.values().filter_map(|link| link.live()).sample(&mut rand::rng(), 2);
             let within = settings.time_for(settings.connect_timeout);
             for report in join_all(channels.iter().map(|it| conditions::ask(it, within))).await.into_iter().flatten() {
                 settings.conditions.note(&report);

@@ -112,10 +112,12 @@ pub mod details;
 mod error;
 mod kv;
 mod net;
+#[expect(clippy::result_large_err, reason = "a reply is as large as `Ended`, so a box would save nothing")]
 mod operation;
 mod session;
 #[cfg(feature = "testing")]
 pub mod testing;
+#[expect(clippy::result_large_err, reason = "programs match the fields of `TransactionError`, so none can be boxed")]
 mod transaction;
 mod types;
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// What parsers stumble over.
 const PIECES: [&str; 12] = ["\r\n", "\n", "*", "$", "-1", "0", "9223372036854775807", "\"", "\\", "%", "[", "e"];

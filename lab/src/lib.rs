@@ -15,6 +15,7 @@
 
 mod answer;
 mod arrivals;
+#[expect(clippy::result_large_err, reason = "programs match the fields of `TransactionError`, so none can be boxed")]
 pub mod bank;
 pub mod bench;
 pub mod cluster;

@@ -17,7 +17,7 @@ mod value;
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::Serialize;
 
 pub use distribution::{Distribution, Popularity};
@@ -84,7 +84,7 @@ impl std::fmt::Display for Operation {
 }
 
 /// A worker's operations, one after the other.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Operations {
     random: StdRng,
     popularity: Popularity,

@@ -22,7 +22,7 @@ impl Args<'_> {
         self.has(index) && self.values[index] != Value::Boolean(false)
     }
 
-    pub(crate) fn string(&self, index: usize) -> Result<mlua::String> {
+    pub(crate) fn string(&self, index: usize) -> Result<mlua::LuaString> {
         self.lua.coerce_string(self.value(index))?.ok_or_else(|| self.expected(index, "string"))
     }
 

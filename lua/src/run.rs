@@ -129,6 +129,7 @@ fn placed(lua: &Lua, message: impl Display) -> String {
 }
 
 fn line(lua: &Lua) -> Option<usize> {
-    let own = |frame: &mlua::Debug| frame.current_line().filter(|_| frame.source().source.as_deref() == Some(SOURCE));
+    let own =
+        |frame: &mlua::debug::Debug| frame.current_line().filter(|_| frame.source().source.as_deref() == Some(SOURCE));
     (1..FRAMES_MAX).map_while(|level| lua.inspect_stack(level, own)).flatten().next()
 }

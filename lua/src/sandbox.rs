@@ -53,7 +53,7 @@ impl Sandbox {
         for open in [bit::open, json::open, msgpack::open, pattern::open, redis::open, structs::open] {
             open(&lua)?;
         }
-        let load = lua.create_function(|lua, text: mlua::String| {
+        let load = lua.create_function(|lua, text: mlua::LuaString| {
             check(lua, 0)?;
             match compile(lua, &text.as_bytes()) {
                 Err(Error::SyntaxError { message, .. }) => Ok(Err(message)),
@@ -121,7 +121,7 @@ impl Sandbox {
 
     fn execute(&self, script: &Script, lists: [&[Bytes]; 2], host: &mut dyn Host) -> mlua::Result<Reply> {
         let lua = &self.lua;
-        let [keys, args] = lists.map(|words| lua.create_sequence_from(words.iter().map(mlua::String::wrap)));
+        let [keys, args] = lists.map(|words| lua.create_sequence_from(words.iter().map(mlua::LuaString::wrap)));
         let (has_returned, value): (bool, Value) =
             redis::with_host(lua, host, || self.run.call((self.function(script)?, keys?, args?)))?;
         if has_returned {

@@ -67,7 +67,7 @@ impl Field {
     }
 }
 
-fn pack(args: &Args) -> Result<mlua::String> {
+fn pack(args: &Args) -> Result<mlua::LuaString> {
     let (mut out, mut index, mut meter) = (Vec::new(), 0, Meter::new(args.lua));
     for_each_field(args, |field| {
         out.resize(out.len().next_multiple_of(field.alignment), 0);

@@ -511,7 +511,7 @@ mod tests {
             micros_left: 0,
             request: ReplicaRequest::Read { strict: None },
         };
-        postcard::to_stdvec(&Calls(vec![call; count])).expect("encodes")
+        postcard::to_vec(&Calls(vec![call; count])).expect("encodes")
     }
 
     #[test]

@@ -10,6 +10,7 @@ use std::pin::Pin;
 
 use bytes::{Bytes, BytesMut};
 pub use quorate_protocol::encoding::encode;
+use quorate_protocol::encoding::{DecodeError, EncodeError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -41,14 +42,14 @@ impl<In, Out> std::fmt::Debug for Postcard<In, Out> {
 pub enum CodecError {
     /// The value cannot be represented.
     #[error("message does not encode")]
-    Encode(#[source] postcard::Error),
+    Encode(#[source] EncodeError),
     /// The bytes are not a message of the expected type.
     #[error("frame of {bytes} bytes does not decode")]
     Decode {
         /// Length of the frame.
         bytes: usize,
         /// The decoder's error.
-        source: postcard::Error,
+        source: DecodeError,
     },
     /// The message decodes but leaves bytes over.
     #[error("frame of {bytes} bytes has {extra} bytes too many")]
@@ -129,13 +130,13 @@ mod tests {
     #[test]
     fn a_message_survives_the_wire() {
         let message = Message { key: Bytes::from_static(b"k"), count: 300 };
-        let frame = postcard::to_stdvec(&message).expect("encodes");
+        let frame = postcard::to_vec(&message).expect("encodes");
         assert_eq!(decode::<Message>(&frame).expect("decodes"), message);
     }
 
     #[test]
     fn cut_extended_and_random_frames_are_errors() {
-        let frame = postcard::to_stdvec(&Message { key: Bytes::from_static(b"key"), count: 300 }).expect("encodes");
+        let frame = postcard::to_vec(&Message { key: Bytes::from_static(b"key"), count: 300 }).expect("encodes");
         for length in 0..frame.len() {
             assert!(decode::<Message>(&frame[..length]).is_err(), "cut to {length}");
         }
@@ -153,7 +154,7 @@ mod tests {
             context.deadline = std::time::Instant::now() + deadline;
             Request::Request(tarpc::Request { context, id: 1, message: 7 })
         };
-        let near = postcard::to_stdvec(&request(std::time::Duration::ZERO)).expect("encodes");
+        let near = postcard::to_vec(&request(std::time::Duration::ZERO)).expect("encodes");
         decode::<Request>(&near).expect("an ordinary deadline decodes");
         // Variant 0, then the duration: seconds as a varint, then nanoseconds.
         let seconds_zero = near.iter().skip(1).position(|byte| *byte == 0).expect("zero seconds") + 1;

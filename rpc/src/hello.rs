@@ -542,7 +542,7 @@ async fn send<S: AsyncWriteExt + Unpin>(
     version: ProtocolVersion,
     message: &impl Serialize,
 ) -> Result<(), HelloError> {
-    let payload = postcard::to_stdvec(message).map_err(codec::CodecError::Encode)?;
+    let payload = postcard::to_vec(message).map_err(codec::CodecError::Encode)?;
     let length = u16::try_from(payload.len()).ok().filter(|bytes| *bytes <= HELLO_BYTES_MAX);
     let length = length.ok_or(HelloError::TooLong { bytes: u16::MAX })?;
     let mut frame = Vec::with_capacity(8 + payload.len());
@@ -744,7 +744,7 @@ mod tests {
     /// Frozen: changing these bytes changes the wire and needs a new protocol version.
     #[test]
     fn the_bytes_of_a_hello_are_frozen() {
-        let bytes = postcard::to_stdvec(&hello()).expect("encodes");
+        let bytes = postcard::to_vec(&hello()).expect("encodes");
         let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(text, "010464656d6f0101020101086300");
     }

@@ -456,7 +456,7 @@ impl KeyValueRequest {
     /// Wraps the call as part of a trace, unless the call is too large for that: only a commit may have a longer frame.
     #[must_use]
     pub fn traced(self, parent: TraceParent) -> Self {
-        let call = self.is_traceable().then(|| postcard::to_stdvec(&self).ok()).flatten();
+        let call = self.is_traceable().then(|| postcard::to_vec(&self).ok()).flatten();
         call.filter(|it| it.len() < crate::transport::CLIENT_FRAME_BYTES_MAX / 2)
             .map_or(self, |call| Self::Traced { parent, call: call.into() })
     }

@@ -74,7 +74,8 @@ impl PeerKey {
             Side::Caller => 0,
             Side::Listener => 1,
         };
-        let said = postcard::to_extend(said, vec![side]).expect("what is said in a hello always encodes");
+        let said =
+            quorate_protocol::encoding::encode(said, vec![side]).expect("what is said in a hello always encodes");
         blake3::keyed_hash(&self.0, &said)
     }
 }

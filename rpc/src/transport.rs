@@ -84,7 +84,7 @@ pub fn framed_for_client<In, Out, S: AsyncRead + AsyncWrite, W: Watch>(
 fn may_be_commit(bytes: usize, arrived: &[u8]) -> bool {
     let is_commit = || match postcard::from_bytes::<ClientMessage<u32>>(arrived) {
         Ok(message) => matches!(message, ClientMessage::Request(Request { message: COMMIT_METHOD, .. })),
-        Err(error) => error == postcard::Error::DeserializeUnexpectedEnd,
+        Err(error) => matches!(error, postcard::DeserializerError::Decode(postcard::DecodeError::Pop(_))),
     };
     // An impossible deadline makes tarpc panic, as in the codec.
     bytes <= COMMIT_FRAME_BYTES_MAX && std::panic::catch_unwind(is_commit).unwrap_or(false)

@@ -53,8 +53,8 @@ fn each_version_takes_transactions_up_to_its_limits() {
 fn key_names_are_encoded_like_a_list() {
     for (count, bytes) in [(0, 0), (1, 1_024), (1_024, 1), (1_025, 1)] {
         let list = keys(count, bytes);
-        let encoded = postcard::to_stdvec(&list).expect("it encodes");
-        assert_eq!(postcard::to_stdvec(&KeyNames::from_iter(list.clone())).as_ref(), Ok(&encoded));
+        let encoded = postcard::to_vec(&list).expect("it encodes");
+        assert_eq!(postcard::to_vec(&KeyNames::from_iter(list.clone())).as_ref(), Ok(&encoded));
         let decoded = postcard::from_bytes::<KeyNames>(&encoded).ok();
         assert_eq!(decoded.map(|names| names.to_vec()), (count <= 1_024).then_some(list));
     }
@@ -68,7 +68,7 @@ fn the_roles_in_a_bulk_transaction_are_stored_as_empty_names() {
         [(Role::Primary, &b"\x03\0\0\x07\x01p\x07\x01s"[..]), (secondary, b"\x04\x07\x01p\x07\x01s\x07\0\x09\0")]
     {
         let names = names.clone().kept_by(role);
-        assert_eq!(postcard::to_stdvec(&names).as_deref(), Ok(stored));
+        assert_eq!(postcard::to_vec(&names).as_deref(), Ok(stored));
         assert_eq!(postcard::from_bytes(stored), Ok(names));
     }
 }

@@ -469,7 +469,7 @@ fn peer_messages(lines: &mut String) {
 }
 
 fn line(lines: &mut String, name: &str, message: &impl Serialize) {
-    let bytes = postcard::to_stdvec(message).expect("a message always encodes");
+    let bytes = postcard::to_vec(message).expect("a message always encodes");
     let hex: String = bytes.iter().fold(String::new(), |hex, byte| hex + &format!("{byte:02x}"));
     writeln!(lines, "{name}: {hex}").expect("writing to a string");
 }
@@ -533,7 +533,7 @@ fn the_bytes_of_version_19_are_frozen() {
     queries(lines);
     compare(lines, include_str!("golden/wire-19.txt"));
     for layout in [layout(), finalized, rebuilt] {
-        let bytes = postcard::to_stdvec(&layout).expect("it encodes");
+        let bytes = postcard::to_vec(&layout).expect("it encodes");
         assert_eq!(quorate_rpc::codec::decode::<Layout>(&bytes).expect("it decodes"), layout);
     }
 }

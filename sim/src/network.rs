@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::Tick;
 use quorate_ring::{NodeId, Region};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::fault::{Episode, FaultKind};
 use crate::message::{Address, Message, Payload};
@@ -46,7 +46,7 @@ pub(crate) struct Network {
 }
 
 /// The arrival times of the copies of a message. Empty if the message is lost.
-pub(crate) type Arrivals = SmallVec<[Tick; 2]>;
+pub(crate) type Arrivals = SmallVec<Tick, 2>;
 
 impl Network {
     pub(crate) fn new(options: &Options) -> Self {
@@ -169,7 +169,7 @@ impl Network {
             self.strike(FaultKind::Delay);
             first += tail;
         }
-        let mut arrivals: Arrivals = smallvec![now.after(first)];
+        let mut arrivals = Arrivals::from([now.after(first)]);
         let is_once = message.payload.is_sent_once();
         if hits(draws[2], self.options.duplicate_permille) && !is_once {
             self.strike(FaultKind::Duplicate);

@@ -11,7 +11,7 @@ use quorate_checker::overlap::{self, Promise};
 use quorate_checker::siblings;
 use quorate_client::{Client, Error, Level, Read};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, NODES, Sometimes, Weather, simulate};

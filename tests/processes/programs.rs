@@ -5,9 +5,11 @@
 //! `client/tests/client/exported_types.rs` holds the fields and variants.
 
 mod of_24db7df;
+#[expect(clippy::unneeded_wildcard_pattern, reason = "the program is frozen")]
 mod of_4fd0f34;
 mod of_81f9de0;
 mod of_b200b1e;
+#[expect(clippy::unneeded_wildcard_pattern, reason = "the program is frozen")]
 mod of_fe43e6c;
 
 use quorate_lab::cluster::{BucketSpec, ClusterSpec};

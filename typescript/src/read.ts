@@ -149,7 +149,7 @@ export function compare(one: Data, other: Data): number {
 }
 
 export function toBase64(data: Data): string {
-  return btoa(Array.from(toBytes(data), (byte) => String.fromCharCode(byte)).join(""));
+  return toBytes(data).toBase64();
 }
 
 export function percentEncoded(data: Data): string {
@@ -174,5 +174,5 @@ export function siblingOf(stored: StoredValue): Sibling {
 }
 
 export function either(text?: string | null, base64?: string | null): Uint8Array {
-  return base64 ? Uint8Array.from(atob(base64), (character) => character.charCodeAt(0)) : toBytes(text ?? "");
+  return base64 ? Uint8Array.fromBase64(base64) : toBytes(text ?? "");
 }

@@ -130,14 +130,14 @@ fn without_overlap_exactly_the_answers_of_a_map_pass() {
                 (0, None) => (_, held) = (script.delete(1, None, call, end), None),
                 (1, None | Some("a")) => {
                     held = Some("b");
-                    wrong.extend(Some(script.cas(1, content, "b", call, end)).filter(|_| content != before));
+                    wrong.extend((content != before).then_some(script.cas(1, content, "b", call, end)));
                 }
                 (2, _) => {
                     let cas = script.cas(1, content, "never", call, end);
                     script.history.operations[cas].outcome = Outcome::Fail;
                     wrong.extend((content == held).then_some(cas));
                 }
-                _ => wrong.extend(Some(script.read(1, content.as_slice(), call, end)).filter(|_| content != held)),
+                _ => wrong.extend((content != held).then_some(script.read(1, content.as_slice(), call, end))),
             }
         }
         let found: Vec<usize> =

@@ -3,7 +3,6 @@
 use std::io::{self, IsTerminal};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use argon2::password_hash::SaltString;
 use argon2::{Argon2, PasswordHasher};
 use clap::{Args, Subcommand};
 use quorate_client::Client;
@@ -201,8 +200,7 @@ fn new_password() -> Result<String, UserError> {
     if !(PASSWORD_BYTES_MIN..=SECRET_BYTES_MAX).contains(&password.len()) {
         return Err(UserError::Length);
     }
-    let salt = SaltString::encode_b64(&rand::random::<[u8; 16]>()).expect("16 bytes are a salt");
-    Ok(Argon2::default().hash_password(password.as_bytes(), &salt).expect("the default costs are valid").to_string())
+    Ok(Argon2::default().hash_password(password.as_bytes()).expect("the system has randomness").to_string())
 }
 
 /// Returns 256 random bits as hexadecimal digits.

@@ -125,8 +125,8 @@ impl Pages {
     fn of_stream(source: &mut Source<'_>, name: &[u8]) -> Result<Self, Problem> {
         let info = list(source.ask(&[b"XINFO", b"STREAM", name])?)?;
         let field = |name: &'static str| {
-            let pair = info.chunks_exact(2).find(|pair| pair[0] == Value::Bytes(name.into()));
-            pair.map(|pair| pair[1].clone()).ok_or(SourceError::Unexpected)
+            let pair = info.as_chunks().0.iter().find(|[field, _]| *field == Value::Bytes(name.into()));
+            pair.map(|[_, value]| value.clone()).ok_or(SourceError::Unexpected)
         };
         let stream = Stream { last_id: bytes(field("last-generated-id")?)?, has_groups: number(field("groups")?)? > 0 };
         Ok(Self { stream: Some(stream), ..Self::new(Kind::Hash, number(field("length")?)?.unsigned_abs() + 1) })

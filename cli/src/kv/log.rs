@@ -119,6 +119,7 @@ pub(crate) async fn log(LogCommand { verb, bucket }: LogCommand, globals: &Globa
     Ok(Exit::Ok)
 }
 
+#[expect(clippy::result_large_err, reason = "the error is the one that the client returns")]
 async fn plan_of_trim(log: &Log, before: u64) -> Result<String, LogError> {
     let first = match log.read(0).await {
         Err(LogError::Unreadable { why: Unreadable::Trimmed { first }, .. }) => first,

@@ -200,6 +200,7 @@ async fn count(kv: &Bucket, request: &Request) -> Result<Vec<i64>, Error> {
     Ok(sums)
 }
 
+#[expect(clippy::result_large_err, reason = "programs match the fields of `TransactionError`, so none can be boxed")]
 async fn transfer(kv: &Bucket, Request { key, to, by, .. }: &Request) -> Result<bool, TransactionError> {
     kv.transaction(async |transaction| {
         let left = transaction.number(key).await? - by;

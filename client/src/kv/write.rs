@@ -309,7 +309,7 @@ pub fn content_of_command(key: &[u8], command: &Command) -> Bytes {
         return idempotency::words([&b"INCRBY"[..], key, by.to_string().as_bytes()]);
     }
     let command = content::without_spelling(command.clone());
-    postcard::to_stdvec(&command).expect("a command can be encoded").into()
+    postcard::to_vec(&command).expect("a command can be encoded").into()
 }
 
 impl IntoFuture for Write {

@@ -60,7 +60,7 @@ impl Standing {
 
 /// Replicas with their health. Other operations may change a node's health at any time, so routing reads the health
 /// only once.
-type Seen<T> = SmallVec<[(T, Standing); 4]>;
+type Seen<T> = SmallVec<(T, Standing), 4>;
 
 /// Orders the candidates of one operation; `draw` is a fresh random number.
 pub(crate) fn order<T: Copy>(

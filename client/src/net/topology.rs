@@ -66,7 +66,7 @@ impl LinkSettings {
     }
 }
 
-type Links<'a> = SmallVec<[&'a Arc<Link>; 4]>;
+type Links<'a> = SmallVec<&'a Arc<Link>, 4>;
 
 /// One version of the topology, with its ring and links.
 #[derive(Debug)]

@@ -545,7 +545,7 @@ fn attempt_options(request: &impl Request, inner: &Inner, (first, is_far): (&Lin
 /// Waits until one of the attempts ends, and removes that attempt. `FuturesUnordered` is not used, because it would
 /// wake its task at once. A caller that joins many operations would then yield, and its requests would leave two by
 /// two.
-async fn first<F: Future + Unpin>(in_flight: &mut SmallVec<[F; 1]>) -> F::Output {
+async fn first<F: Future + Unpin>(in_flight: &mut SmallVec<F, 1>) -> F::Output {
     poll_fn(|cx| {
         for index in 0..in_flight.len() {
             if let Poll::Ready(result) = in_flight[index].poll_unpin(cx) {
@@ -629,7 +629,7 @@ struct Sent<'a> {
 /// The results of the attempts so far, for the error text and node health. The machine does not use them.
 #[derive(Default)]
 struct AttemptLog<'a> {
-    sent: SmallVec<[Sent<'a>; 1]>,
+    sent: SmallVec<Sent<'a>, 1>,
     /// Whether the operation waits for another region. If such an operation fails, its coordinator is still the best
     /// one for local operations.
     is_far: bool,
@@ -746,7 +746,7 @@ fn is_more_informative(earlier: &Failure, later: &Failure) -> bool {
 /// The operation's timers, behind one sleeper.
 struct Timers {
     budget: Budget,
-    set: SmallVec<[(Tick, ClientTimer); 3]>,
+    set: SmallVec<(Tick, ClientTimer), 3>,
 }
 
 impl Timers {

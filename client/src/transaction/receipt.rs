@@ -109,7 +109,7 @@ impl<'a> Once<'a> {
 
     /// Returns the answer to the write, and whether this call has made that answer.
     async fn decide(&self, wanted: &Wanted) -> Result<(Answer, bool), Error> {
-        let condition = postcard::to_stdvec(&(&wanted.expect, self.target.settings.fence.map(Token::from)));
+        let condition = postcard::to_vec(&(&wanted.expect, self.target.settings.fence.map(Token::from)));
         let as_refused = idempotency::content([&self.content[..], &condition.expect("it can be encoded")]);
         let mut held = None;
         loop {
@@ -184,7 +184,7 @@ impl<'a> Once<'a> {
     /// Builds the reply to a compare-and-set that did not hold. A repeat gets no values: they may have changed since.
     async fn conflict(&self, token: Token, is_first: bool) -> Result<ChangeReply, Error> {
         let read = self.read_key().await.map_err(|error| self.failed(error))?;
-        let read = Some(&read).filter(|_| is_first);
+        let read = is_first.then_some(&read);
         let token = read.and_then(Read::token).map_or(token, Token::from);
         let current = read.map(|read| read.values().cloned().collect());
         Ok(self.reply(Changed::Conflict { current, recorded: true }, token, read))

@@ -111,7 +111,7 @@ impl Ledger {
         let word = Acknowledged::word(stamp.writer, stamp.sequence);
         let judged = |old| (old != Acknowledged::UNJUDGED).then_some(word);
         // An error means that the key is not judged any more.
-        let _ = self.word(stamp.key).fetch_update(Ordering::AcqRel, Ordering::Acquire, judged);
+        let _ = self.word(stamp.key).try_update(Ordering::AcqRel, Ordering::Acquire, judged);
     }
 
     /// A write may or may not take effect, at any time.

@@ -13,7 +13,7 @@ use quorate_checker::prediction::Delays;
 use quorate_client::Client;
 use quorate_ring::NodeId;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::timeout;
 
 /// The time between two readings of the nodes' metrics.

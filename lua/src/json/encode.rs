@@ -7,7 +7,7 @@ use crate::DEPTH_MAX;
 use crate::args::{number, printed, shape, type_name};
 use crate::run::{Meter, Run, error};
 
-pub(super) fn encode(lua: &Lua, value: &Value) -> Result<mlua::String> {
+pub(super) fn encode(lua: &Lua, value: &Value) -> Result<mlua::LuaString> {
     let mut encoder = Encoder { meter: Meter::new(lua), settings: Run::of(lua).json, out: Vec::new() };
     encoder.value(value, 0)?;
     lua.create_string(encoder.out)

@@ -79,7 +79,7 @@ pub(crate) fn admit_weak(node: &Node<impl Env>) -> Result<Permit, Failure> {
     let InFlight { count, limit, is_closed } = &node.in_flight;
     // Counted first: a process that closes, and then sees no request, has missed none.
     let one_more = |others| (others < limit.load(Ordering::Relaxed)).then_some(others + 1);
-    let counted = count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_more).ok();
+    let counted = count.try_update(Ordering::SeqCst, Ordering::SeqCst, one_more).ok();
     let permit =
         counted.map(|_| Permit { count: Some(Arc::clone(count)), memory: Reservation::default(), queue_entry: None });
     if is_closed.load(Ordering::SeqCst) {

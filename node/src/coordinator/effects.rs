@@ -38,7 +38,7 @@ use crate::{Env, Node};
 const PROPOSER_MICROS_MIN: u64 = 1_000_000;
 
 /// The next inputs of an operation.
-pub(super) type Ready = SmallVec<[Input; 2]>;
+pub(super) type Ready = SmallVec<Input, 2>;
 
 /// The timers of a shard, each with the number of its operation.
 pub(super) type Timers = BTreeSet<(Tick, u64, Timer)>;
@@ -56,7 +56,7 @@ pub(super) struct Caller {
 pub(super) struct Effects<'a, E: Env> {
     pub(super) node: &'a Node<E>,
     /// Requests that leave when the shard's lock is released.
-    outgoing: &'a mut SmallVec<[Outgoing; 4]>,
+    outgoing: &'a mut SmallVec<Outgoing, 4>,
     /// The time when the step began. The whole step uses this one reading of the clock.
     pub(super) now: Tick,
     /// Where the write that was just begun must go instead.
@@ -72,7 +72,7 @@ impl<'a, E: Env> Effects<'a, E> {
         node: &'a Node<E>,
         (shard, now): (usize, Tick),
         timers: &'a mut Timers,
-        outgoing: &'a mut SmallVec<[Outgoing; 4]>,
+        outgoing: &'a mut SmallVec<Outgoing, 4>,
     ) -> Self {
         Self { node, outgoing, now, forward: None, shard, timers, answer_memory: Default::default() }
     }

@@ -57,7 +57,7 @@ pub struct Task<T> {
     /// The memory that the operation holds.
     pub(super) held: Held,
     /// The timers to cancel when the operation ends.
-    pub(super) timers: SmallVec<[(Tick, Timer); 2]>,
+    pub(super) timers: SmallVec<(Tick, Timer), 2>,
 }
 
 impl<T: Default> Task<T> {

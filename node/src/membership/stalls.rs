@@ -117,7 +117,7 @@ pub(crate) async fn forwarded<T>(
 async fn ping(node: &Node<impl Env>, peer: NodeId, within: u64) {
     let began = node.now();
     let take_turn = |last| (began.since(Tick(last)) >= 2 * within).then_some(began.0);
-    let turn = node.peers.with_stall(peer, |stall| stall.pinged_at.fetch_update(Relaxed, Relaxed, take_turn));
+    let turn = node.peers.with_stall(peer, |stall| stall.pinged_at.try_update(Relaxed, Relaxed, take_turn));
     if !matches!(turn, Some(Ok(_))) {
         return;
     }

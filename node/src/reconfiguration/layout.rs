@@ -67,7 +67,7 @@ pub enum AgreeError {
     Failed(Reason),
     /// The register holds a layout that this build cannot decode.
     #[error("the layout that they keep cannot be read")]
-    Unreadable(#[from] postcard::Error),
+    Unreadable(#[from] quorate_protocol::encoding::DecodeError),
     /// This node cannot apply the layout.
     #[error(transparent)]
     NotLearnt(#[from] LearnError),
@@ -87,7 +87,7 @@ pub enum Stage {
 /// Proposes the layouts that are due, as long as the node runs.
 pub async fn run(node: &Node<impl Env>) {
     let (mut began, mut rest, mut glance) = (node.now(), Rest { heal_at: node.now(), moves: None }, Glance::default());
-    for round in 1.. {
+    for round in 1..=u64::MAX {
         node.env.sleep_until(began.after(node.settings.timing.step_every)).await;
         began = node.now();
         healing::contacts(node);

@@ -47,7 +47,7 @@ struct Open {
     last: u64,
     used: u64,
     /// The dots whose writes may still be applied.
-    waiting: SmallVec<[u64; 2]>,
+    waiting: SmallVec<u64, 2>,
     /// The dot of an offered write that a peer may hold, although the record lacks it.
     offered: Option<u64>,
 }
@@ -194,7 +194,7 @@ pub(crate) struct Claim {
     dot: Dot,
     fresh: Option<OwnDots>,
     floor: KeyEpoch,
-    waiting: SmallVec<[u64; 2]>,
+    waiting: SmallVec<u64, 2>,
 }
 
 impl Claim {

@@ -45,7 +45,7 @@ const TRIM: &[u8] = b"a\x01";
 const COMMIT: &[u8] = b"a\x02";
 
 /// The traces of one write. There is seldom more than one.
-pub type New = SmallVec<[u64; 1]>;
+pub type New = SmallVec<u64, 1>;
 
 /// The order of the fields is part of the disk format.
 #[derive(Serialize, Deserialize)]
@@ -141,7 +141,7 @@ impl Traces {
 pub async fn run(node: &Node<impl Env>) {
     let (traces, boot) = (&node.storage.traces, node.storage.logs.boot);
     let write = |name: &[u8], complete, remove| {
-        let mark = postcard::to_stdvec(&Mark { boot, complete }).expect("these are numbers");
+        let mark = postcard::to_vec(&Mark { boot, complete }).expect("these are numbers");
         let write = LogWrite { remove, put: Some((name.to_vec(), mark)), freed_bytes: 0 };
         node.disk.access(|disk| disk.write(Write::Traces(&write))).ok()
     };
@@ -169,7 +169,7 @@ mod tests {
     fn load(marks: &[(&[u8], u32, Option<u64>)]) -> Earlier {
         let mark = |&(row, boot, epoch): &(&[u8], u32, Option<u64>)| {
             let mark = Mark { boot: BootId(boot), complete: epoch.map(RingEpoch) };
-            (row.to_vec(), postcard::to_stdvec(&mark).expect("it encodes"))
+            (row.to_vec(), postcard::to_vec(&mark).expect("it encodes"))
         };
         let traces = (row(BootId(1), WriteSeq(1)), [9_u64, 7].map(u64::to_le_bytes).concat());
         Earlier::load(BootId(2), marks.iter().map(mark).chain([traces]))

@@ -38,7 +38,7 @@ const KEYS_PER_OPERATION: u64 = 10;
 const READ_MICROS: u64 = 100_000;
 
 /// The payers of a call, each with its rates.
-pub type Payers = SmallVec<[(Payer, Rates); 2]>;
+pub type Payers = SmallVec<(Payer, Rates), 2>;
 
 /// The rights and quotas that a call needs.
 #[derive(Debug)]
@@ -364,7 +364,7 @@ impl<E: Env> Guard<'_, E> {
         let of_user = principal.user_name().zip(user).filter(|(_, user)| user.quota != Quota::default());
         let of_bucket = bucket.and_then(|bucket| layout.access().quotas.get_key_value(bucket));
         let quotas = of_user.map(|(name, user)| (Payer::User(name.clone()), user.quota)).into_iter();
-        let quotas: SmallVec<[_; 2]> =
+        let quotas: SmallVec<_, 2> =
             quotas.chain(of_bucket.map(|(name, quota)| (Payer::Bucket(name.clone()), *quota))).collect();
         let limited = quotas.iter().filter(|(_, quota)| keys.is_metered && quota.rates != Rates::default());
         let payers: Payers = limited.map(|(payer, quota)| (payer.clone(), quota.rates)).collect();

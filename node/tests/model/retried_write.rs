@@ -66,7 +66,7 @@ fn runs() -> impl Iterator<Item = Run> {
 fn has_a_rule(remembers: impl Fn(&[u8]) -> Vec<u8>) -> bool {
     let mut verdicts = BTreeMap::new();
     runs().all(|Run { n1, n3, retried, must_be_gone }| {
-        let records = postcard::to_stdvec(&(n1, n3)).expect("records can be written");
+        let records = postcard::to_vec(&(n1, n3)).expect("records can be written");
         *verdicts.entry((records, remembers(&retried))).or_insert(must_be_gone) == must_be_gone
     })
 }

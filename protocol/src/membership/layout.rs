@@ -682,7 +682,7 @@ fn origin(ring: &Ring, buckets: &BTreeMap<BucketId, BucketProperties>) -> u64 {
 }
 
 fn digest(founding: &impl Serialize) -> u64 {
-    let digest = blake3::hash(&postcard::to_stdvec(founding).expect("a layout can be written"));
+    let digest = blake3::hash(&postcard::to_vec(founding).expect("a layout can be written"));
     let (first, _) = digest.as_bytes().split_first_chunk().expect("a digest has 32 bytes");
     u64::from_be_bytes(*first)
 }
@@ -775,7 +775,7 @@ mod tests {
         assert_eq!((layout.ring(), layout.iter().count()), (spec, 1 + 4 * 4));
         let to = |placed: &Placed| if placed.homes.contains(NodeId(1)) { list(&[2, 3, 4]) } else { list(&[1, 2, 3]) };
         let moving = layout.after(|next| next.begin(group(2), &to(layout.of(group(2))))).expect("it rests");
-        let bytes = postcard::to_stdvec(&moving).expect("serialises");
+        let bytes = postcard::to_vec(&moving).expect("serialises");
         assert_eq!(postcard::from_bytes::<Layout>(&bytes).expect("deserialises"), moving);
         let twice = Written(RingEpoch(1), [2, 2].map(NodeId).to_vec(), None, BTreeSet::new(), BTreeSet::new());
         assert!(Placed::try_from(twice).is_err(), "no node is a home twice");

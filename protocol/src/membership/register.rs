@@ -62,7 +62,7 @@ pub fn step(
     held: &PaxosState,
     next: Option<&Layout>,
     options: Options,
-) -> Result<Step, postcard::Error> {
+) -> Result<Step, crate::encoding::DecodeError> {
     let next = next.filter(|next| next.epoch() == known.next_epoch());
     let ignores_it = next.is_some() && options.has(Defect::NewerLayoutIgnored);
     let awaits_choice = !options.has(Defect::UnchosenLayoutUsed);
@@ -75,7 +75,7 @@ pub fn step(
         None => next,
     };
     let Some(next) = next else { return Ok(Step::Rest) };
-    let body = Body::Value(postcard::to_stdvec(next).expect("a layout can be written").into());
+    let body = Body::Value(postcard::to_vec(next).expect("a layout can be written").into());
     let expect = Expect::Token(held.token());
     let is_conditional = !options.has(Defect::RegisterNotCompared);
     Ok(Step::Write(if is_conditional { Change::Cas { expect, body } } else { Change::Write(body) }))
@@ -85,7 +85,7 @@ pub fn step(
 ///
 /// # Errors
 /// The state holds a value that this build cannot decode.
-pub fn layout(state: &PaxosState) -> Result<Option<Layout>, postcard::Error> {
+pub fn layout(state: &PaxosState) -> Result<Option<Layout>, crate::encoding::DecodeError> {
     state.values().next().map(|value| postcard::from_bytes(&value)).transpose()
 }
 

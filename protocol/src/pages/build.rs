@@ -145,7 +145,7 @@ impl<'a> Builder<'a> {
     fn end_page(&mut self, level: usize) {
         let open = &mut self.open[level];
         let page = Arc::new(Page::try_from(Bytes::copy_from_slice(&open.bytes)).expect("it has cells"));
-        let link = postcard::to_extend(&(page.id(), std::mem::take(&mut open.summary)), Vec::with_capacity(128));
+        let link = crate::encoding::encode(&(page.id(), std::mem::take(&mut open.summary)), Vec::with_capacity(128));
         open.bytes.truncate(HEADER_BYTES);
         open.cells = 0;
         self.push(level + 1, page.last_key(), &link.expect("numbers can be encoded"));

@@ -96,7 +96,7 @@ pub struct ReadAnswer {
 pub struct Read {
     plan: ReadPlan,
     /// The replies so far, sorted by node.
-    replies: SmallVec<[(NodeId, Siblings); 2]>,
+    replies: SmallVec<(NodeId, Siblings), 2>,
     tally: Tally,
     /// Set once enough replies are in at a strict level: who holds the merge.
     holders: Option<Box<Holders>>,

@@ -14,7 +14,7 @@ use crate::quorum::level::{Access, InvalidLevel, Level, majority};
 use crate::quorum::scope::Scope;
 
 /// A list of some replicas of a key, which usually needs no allocation.
-pub type Nodes = SmallVec<[NodeId; 4]>;
+pub type Nodes = SmallVec<NodeId, 4>;
 
 /// How many replicas must take part: of the old and of the new preference list, which are usually the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -29,7 +29,7 @@ const INLINE_BYTES: usize = 36;
 
 /// A record's key in the store: partition, bucket, key. Cheap to clone and to compare unless it is long.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub struct StorageKey(SmallVec<[u8; INLINE_BYTES]>);
+pub struct StorageKey(SmallVec<u8, INLINE_BYTES>);
 
 impl StorageKey {
     /// The storage key of `key` in `bucket`, in the partition it belongs to.
@@ -43,7 +43,9 @@ impl StorageKey {
         let mut bytes = [0; INLINE_BYTES];
         bytes[..PREFIX_BYTES].copy_from_slice(&prefix);
         bytes[PREFIX_BYTES..length].copy_from_slice(key);
-        Self(SmallVec::from_buf_and_len(bytes, length))
+        let mut bytes = SmallVec::from(bytes);
+        bytes.truncate(length);
+        Self(bytes)
     }
 
     /// Returns the partition in which the key lies.
@@ -88,7 +90,7 @@ impl StorageKey {
 impl Clone for StorageKey {
     /// A derived one would copy byte by byte.
     fn clone(&self) -> Self {
-        Self(SmallVec::from_slice(&self.0))
+        Self(SmallVec::from(&self.0[..]))
     }
 }
 

@@ -333,11 +333,11 @@ mod tests {
             let list = KeyNames::from_iter(names.clone()).kept_by(role);
             for version in [ProtocolVersion::V20, ProtocolVersion::V21] {
                 let sent = list.clone().encoded_for(version);
-                let bytes = postcard::to_stdvec(&sent).expect("it encodes");
+                let bytes = postcard::to_vec(&sent).expect("it encodes");
                 let decoded: KeyNames = postcard::from_bytes(&bytes).expect("it decodes");
                 prop_assert_eq!(&decoded, &list);
                 prop_assert_eq!(decoded.to_vec(), names.clone());
-                prop_assert_eq!(postcard::to_stdvec(&decoded), Ok(bytes.clone()));
+                prop_assert_eq!(postcard::to_vec(&decoded), Ok(bytes.clone()));
                 prop_assert!(bytes.len() <= sent.bytes());
             }
         }

@@ -59,7 +59,7 @@ impl Listed {
         let (mut listed, mut newest) = (Self { exists, ..Self::default() }, None);
         for actor in context.each_actor() {
             let highest = context.highest(actor);
-            let digest = blake3::hash(&postcard::to_stdvec(&(actor, highest)).expect("numbers can be encoded"));
+            let digest = blake3::hash(&postcard::to_vec(&(actor, highest)).expect("numbers can be encoded"));
             let digest = u64::from_le_bytes(*digest.as_bytes().first_chunk().expect("a digest has 32 bytes"));
             if let Actor::Chain(began) = actor {
                 (listed.paxos, newest) = (listed.paxos.wrapping_add(digest), newest.max(Some((began, highest))));

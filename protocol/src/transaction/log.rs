@@ -107,7 +107,7 @@ impl Tail {
     /// Encodes the tail as a value.
     #[must_use]
     pub fn value(&self) -> Bytes {
-        postcard::to_extend(self, MAGIC.to_vec()).expect("numbers and bytes can be encoded").into()
+        crate::encoding::encode(self, MAGIC.to_vec()).expect("numbers and bytes can be encoded").into()
     }
 
     /// The position that the next entry gets.

@@ -98,7 +98,7 @@ impl Stored {
     /// Encodes the receipt as a value.
     #[must_use]
     pub fn value(&self) -> Bytes {
-        postcard::to_stdvec(self).expect("numbers and bytes can be encoded").into()
+        postcard::to_vec(self).expect("numbers and bytes can be encoded").into()
     }
 
     /// Whether the write was refused for what its key held, or has no answer yet. Another write may then take the

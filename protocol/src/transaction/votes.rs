@@ -71,7 +71,7 @@ pub struct Transaction {
 /// A short number that tells one list of keys from another.
 #[must_use]
 pub fn digest(keys: &[KeyName]) -> u32 {
-    let digest = blake3::hash(&postcard::to_stdvec(keys).expect("numbers and bytes can be encoded"));
+    let digest = blake3::hash(&postcard::to_vec(keys).expect("numbers and bytes can be encoded"));
     u32::from_be_bytes(*digest.as_bytes().first_chunk().expect("a digest has 32 bytes"))
 }
 

@@ -406,7 +406,7 @@ mod tests {
         #[test]
         fn a_context_survives_the_wire(a in dots()) {
             let context = context(&a);
-            let bytes = postcard::to_stdvec(&context).expect("encodes");
+            let bytes = postcard::to_vec(&context).expect("encodes");
             prop_assert_eq!(postcard::from_bytes::<Context>(&bytes).expect("canonical"), context);
         }
 
@@ -429,7 +429,7 @@ mod tests {
             (BTreeMap::from([(one, 5)]), BTreeSet::from([dot(1, 4)])),
         ];
         for claim in claims {
-            let bytes = postcard::to_stdvec(&claim).expect("encodes");
+            let bytes = postcard::to_vec(&claim).expect("encodes");
             assert!(postcard::from_bytes::<Context>(&bytes).is_err(), "{claim:?}");
         }
     }

@@ -470,17 +470,17 @@ impl Siblings {
     /// Counts are added to the newest. A collection is one value, with the dot and time of its newest entry.
     /// One in pages is its outline; [`Siblings::whole`] loads it.
     #[must_use]
-    pub fn visible(&self) -> SmallVec<[(Dot, Cow<'_, Version>); 1]> {
+    pub fn visible(&self) -> SmallVec<(Dot, Cow<'_, Version>), 1> {
         self.shown(false)
     }
 
     /// Returns the values to show, like `visible`. With `outlines`, an inline collection is shown as its outline too.
     #[must_use]
-    pub fn shown(&self, outlines: bool) -> SmallVec<[(Dot, Cow<'_, Version>); 1]> {
+    pub fn shown(&self, outlines: bool) -> SmallVec<(Dot, Cow<'_, Version>), 1> {
         if let Some((dot, version)) = self.only_value() {
-            return SmallVec::from_buf([(dot, Cow::Borrowed(version))]);
+            return SmallVec::from([(dot, Cow::Borrowed(version))]);
         }
-        let mut shown: SmallVec<[_; 1]> =
+        let mut shown: SmallVec<_, 1> =
             self.0.versions().into_iter().map(|(dot, it)| (dot, Cow::Borrowed(it))).collect();
         let places = &self.0.places;
         for (kind, mut stamp) in self.0.newest() {
@@ -621,9 +621,9 @@ impl Content {
     }
 
     /// The [values](Self::values), oldest first, one per operation.
-    fn versions(&self) -> SmallVec<[(Dot, &Version); 1]> {
+    fn versions(&self) -> SmallVec<(Dot, &Version), 1> {
         let mut seen = BTreeSet::new();
-        let mut versions: SmallVec<[_; 1]> = (self.values())
+        let mut versions: SmallVec<_, 1> = (self.values())
             .filter(|(_, version)| self.live.len() == 1 || version.op.is_none_or(|op| seen.insert(op)))
             .collect();
         versions.sort_by_key(|(dot, version)| (version.hlc, *dot));

@@ -16,12 +16,12 @@ const PREALLOCATED_MAX: usize = 64;
 
 /// A map in the order of its keys.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct SortedMap<K, V>(SmallVec<[(K, V); 1]>);
+pub(crate) struct SortedMap<K, V>(SmallVec<(K, V), 1>);
 
 impl<K: Ord, V> SortedMap<K, V> {
     /// Creates a map with one entry.
     pub(crate) fn of(key: K, value: V) -> Self {
-        Self(SmallVec::from_buf([(key, value)]))
+        Self(SmallVec::from([(key, value)]))
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -85,7 +85,7 @@ impl<K: Clone, V: Clone> Clone for SortedMap<K, V> {
     fn clone(&self) -> Self {
         Self(match &self.0[..] {
             [] => SmallVec::new(),
-            [one] => SmallVec::from_buf([one.clone()]),
+            [one] => SmallVec::from([one.clone()]),
             several => SmallVec::from_vec(several.to_vec()),
         })
     }
@@ -93,7 +93,7 @@ impl<K: Clone, V: Clone> Clone for SortedMap<K, V> {
 
 impl<K: Ord, V> FromIterator<(K, V)> for SortedMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
-        let mut entries: SmallVec<[(K, V); 1]> = entries.into_iter().collect();
+        let mut entries: SmallVec<(K, V), 1> = entries.into_iter().collect();
         entries.sort_by(|(one, _), (other, _)| one.cmp(other));
         entries.dedup_by(|(one, _), (other, _)| one == other);
         Self(entries)
@@ -123,7 +123,7 @@ impl<'de, K: Deserialize<'de> + Ord, V: Deserialize<'de>> Visitor<'de> for Entri
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
-        let mut map = SmallVec::<[(K, V); 1]>::with_capacity(entries.size_hint().unwrap_or(0).min(PREALLOCATED_MAX));
+        let mut map = SmallVec::<(K, V), 1>::with_capacity(entries.size_hint().unwrap_or(0).min(PREALLOCATED_MAX));
         while let Some((key, value)) = entries.next_entry()? {
             if map.last().is_some_and(|(last, _)| *last >= key) {
                 return Err(A::Error::custom("a map is not in the order of its keys"));
@@ -145,23 +145,23 @@ mod tests {
     fn a_map_is_encoded_as_a_tree_is_and_read_back() {
         let entries: Vec<(u32, u8)> = (0..200).map(|n| (n, 7)).collect();
         let map = Map(entries.iter().copied().collect());
-        let bytes = postcard::to_stdvec(&map).expect("encodes");
+        let bytes = postcard::to_vec(&map).expect("encodes");
         let tree: std::collections::BTreeMap<u32, u8> = entries.into_iter().collect();
-        assert_eq!(bytes, postcard::to_stdvec(&tree).expect("encodes"));
+        assert_eq!(bytes, postcard::to_vec(&tree).expect("encodes"));
         assert_eq!(postcard::from_bytes::<Map>(&bytes), Ok(map));
     }
 
     #[test]
     fn entries_out_of_order_or_twice_do_not_decode() {
         for entries in [vec![(2_u32, 7_u8), (1, 7)], vec![(1, 7), (1, 7)]] {
-            let bytes = postcard::to_stdvec(&entries).expect("encodes");
+            let bytes = postcard::to_vec(&entries).expect("encodes");
             assert!(postcard::from_bytes::<Map>(&bytes).is_err(), "{entries:?}");
         }
     }
 
     #[test]
     fn a_claim_of_many_entries_takes_no_memory() {
-        let bytes = postcard::to_stdvec(&(u64::MAX, 1_u8)).expect("encodes");
+        let bytes = postcard::to_vec(&(u64::MAX, 1_u8)).expect("encodes");
         assert!(postcard::from_bytes::<Map>(&bytes).is_err());
     }
 }

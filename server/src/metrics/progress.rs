@@ -199,7 +199,7 @@ mod tests {
     async fn keep(server: &Server, kept_ms: u64, only_copy: bool) {
         let key = Bytes::from_static(b"k");
         let hint = Hint { bucket: BucketId(0), key, delta: Siblings::empty(), epoch: RingEpoch(1), kept_ms, only_copy };
-        let bytes = Bytes::from(postcard::to_stdvec(&hint).expect("encodes"));
+        let bytes = Bytes::from(postcard::to_vec(&hint).expect("encodes"));
         server.store.put_hint(GONE, bytes).expect("taken").await.expect("synced");
     }
 

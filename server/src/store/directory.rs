@@ -38,8 +38,8 @@ use std::path::{Path, PathBuf};
 
 use quorate_protocol::membership::layout::Layout;
 use quorate_ring::NodeId;
-use rand::TryRngCore;
-use rand::rngs::OsRng;
+use rand::TryRng;
+use rand::rngs::SysRng;
 
 use self::identity::{Identity, IdentityError, Nonce, sync_directory};
 use self::open_error::OpenError;
@@ -285,7 +285,7 @@ fn finish(directory: &Path) -> Result<(), OpenError> {
 
 pub(super) fn fresh_nonce() -> Nonce {
     let mut bytes = [0; 16];
-    OsRng.try_fill_bytes(&mut bytes).expect("the system has randomness");
+    SysRng.try_fill_bytes(&mut bytes).expect("the system has randomness");
     Nonce(u128::from_le_bytes(bytes))
 }
 

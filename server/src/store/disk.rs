@@ -343,5 +343,5 @@ impl Tables for &Shared {
 }
 
 fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(value).expect("numbers and bytes can be encoded").into()
+    postcard::to_vec(value).expect("numbers and bytes can be encoded").into()
 }

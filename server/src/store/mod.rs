@@ -425,7 +425,7 @@ impl Store {
     /// # Errors
     /// `Overloaded`, `DiskFull`, `Closed`: the layout is not stored.
     pub fn keep_layout(&self, layout: &Layout) -> Result<Commit, StoreError> {
-        let value = Bytes::from(postcard::to_stdvec(layout).expect("a layout can be written"));
+        let value = Bytes::from(postcard::to_vec(layout).expect("a layout can be written"));
         let queued = self.shared.queue.push(queue::Change::Layout { value }, Durability::Synced);
         self.queued(queued.map(|(_, commit)| commit))
     }

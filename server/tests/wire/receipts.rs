@@ -21,7 +21,7 @@ fn the_bytes_of_receipts_are_frozen() {
     for and in [None, Some(Expect::Token(token())), Some(Expect::Absent), Some(Expect::Value(key()))] {
         let expect = Expect::Unapplied { op, and: and.map(Box::new) };
         line(lines, "unapplied", &expect);
-        let bytes = postcard::to_stdvec(&expect).expect("it encodes");
+        let bytes = postcard::to_vec(&expect).expect("it encodes");
         assert_eq!(quorate_rpc::codec::decode::<Expect>(&bytes).expect("it decodes"), expect);
     }
     line(lines, "name of a write", &receipt::name(owner, Some(&key())));

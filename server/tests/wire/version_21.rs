@@ -42,7 +42,7 @@ fn the_bytes_of_version_21_are_frozen() {
         // A vote stores its stage, so these bytes are also on disks of format 15.
         let stage = Stage::Writes(update.fenced(token()));
         line(lines, name, &stage);
-        let bytes = postcard::to_stdvec(&stage).expect("it encodes");
+        let bytes = postcard::to_vec(&stage).expect("it encodes");
         assert_eq!(quorate_rpc::codec::decode::<Stage>(&bytes).expect("it decodes"), stage);
     }
     messages(lines);

@@ -23,7 +23,7 @@ fn the_bytes_of_version_22_are_frozen() {
     let blind = |op| Version { body: Body::Value(key()), hlc: Hlc(77), op, is_blind: true };
     for (name, version) in [("blind version", blind(Some(op()))), ("blind version without an id", blind(None))] {
         line(lines, name, &version);
-        let bytes = postcard::to_stdvec(&version).expect("it encodes");
+        let bytes = postcard::to_vec(&version).expect("it encodes");
         assert_eq!(quorate_rpc::codec::decode::<Version>(&bytes).expect("it decodes"), version);
     }
     let (context, delta) = (Context::empty(), Siblings::delta(Context::empty(), dot, blind(Some(op()))));

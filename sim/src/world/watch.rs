@@ -53,7 +53,8 @@ impl World {
     pub(crate) fn follow(&mut self) {
         let mut random = self.options.random_of("follower", 0);
         let level = random.pick(&[Level::One, Level::Quorum, Level::Linearizable]);
-        let key = Some(random.pick(&Vec::from_iter(Key::of_clients(&self.options)))).filter(|_| random.chance(400));
+        let key = random.pick(&Vec::from_iter(Key::of_clients(&self.options)));
+        let key = random.chance(400).then_some(key);
         let (members, mut effects) = (BTreeSet::from_iter(self.nodes.keys().copied()), Vec::new());
         let asks_all = random.chance(200);
         let first = if asks_all { BTreeSet::new() } else { members.clone() };

@@ -11,7 +11,7 @@ use quorate_client::NodeId;
 use quorate_gateway::import::Value;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::timeout;
 
 use super::connection::{Connection, Outcome, now_ms, pause};
@@ -59,7 +59,7 @@ type History = RefCell<Vec<Task<Atomic>>>;
 
 pub(super) async fn run(cluster: &Cluster, seed: u64, tally: &Tally) -> Result<(), String> {
     let (mut random, history) = (SmallRng::seed_from_u64(seed), History::default());
-    let mix = Vec::from_iter(COMMANDS.choose_multiple(&mut random, COMMANDS.len() / 2).copied());
+    let mix = Vec::from_iter(COMMANDS.sample(&mut random, COMMANDS.len() / 2).copied());
     if mix.contains(&"FLUSHDB") && random.random_ratio(1, 6) {
         fill(cluster).await;
     }

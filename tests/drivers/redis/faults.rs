@@ -5,7 +5,7 @@ use std::ops::Range;
 use futures::future::join;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::connection::{now_ms, pause};
 use crate::cluster::{Cluster, NODES};

@@ -11,7 +11,7 @@ use quorate_gateway::Harness;
 use quorate_gateway::import::Value;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::connection::{Connection, Outcome, now_ms, pause};
 use super::model::{self, Atomic, SCRIPT};
@@ -94,7 +94,7 @@ async fn client((id, mut random): (usize, SmallRng), level: Option<&str>, until_
 }
 
 fn command(random: &mut SmallRng, unique: &str) -> String {
-    let keys = Vec::from_iter(KEYS.choose_multiple(random, 2));
+    let keys = Vec::from_iter(KEYS.sample(random, 2));
     let words = [("$a", *keys[0]), ("$b", *keys[1]), ("$v", unique), ("$script", SCRIPT)];
     let form = COMMANDS.choose(random).expect("there are commands").to_string();
     words.into_iter().fold(form, |all, (name, word)| all.replace(name, word))

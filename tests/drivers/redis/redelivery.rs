@@ -8,7 +8,7 @@ use futures::future::{join_all, join3};
 use quorate_client::NodeId;
 use quorate_gateway::import::Value;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::connection::{Connection, Outcome, now_ms, pause};
 use super::{Tally, faults};

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use quorate_gateway::Threads;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 

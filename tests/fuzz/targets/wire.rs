@@ -16,9 +16,9 @@ use serde::de::DeserializeOwned;
 
 fn read<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let (message, _) = postcard::take_from_bytes::<T>(bytes).ok()?;
-    let written = postcard::to_stdvec(&message).expect("what was read can be written");
+    let written = postcard::to_vec(&message).expect("what was read can be written");
     let again: T = decode(&written).expect("what was written can be read");
-    assert_eq!(postcard::to_stdvec(&again).ok(), Some(written));
+    assert_eq!(postcard::to_vec(&again).ok(), Some(written));
     Some(message)
 }
 
@@ -30,7 +30,7 @@ fn apply(change: LayoutChange) {
     assert!(!change.to_string().is_empty());
     if let Ok(next) = layout.changed(&change) {
         assert!(next.epoch() >= layout.epoch() && possible(next.ring()).is_ok());
-        assert_eq!(decode::<Layout>(&postcard::to_stdvec(&next).expect("a layout can be written")).ok(), Some(next));
+        assert_eq!(decode::<Layout>(&postcard::to_vec(&next).expect("a layout can be written")).ok(), Some(next));
     }
 }
 

@@ -72,9 +72,9 @@ impl Source {
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut bytes = postcard::to_stdvec(&(&self.source, &self.progress)).expect("numbers and bytes can be encoded");
+        let mut bytes = postcard::to_vec(&(&self.source, &self.progress)).expect("numbers and bytes can be encoded");
         if self.freshness != Freshness::default() {
-            bytes = postcard::to_extend(&self.freshness, bytes).expect("numbers can be encoded");
+            bytes = quorate_protocol::encoding::encode(&self.freshness, bytes).expect("numbers can be encoded");
         }
         bytes.extend(xxh3_64(&bytes).to_be_bytes());
         write!(f, "{TITLE}{}", to_text(&bytes))

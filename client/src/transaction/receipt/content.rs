@@ -23,7 +23,7 @@ const DEPTH_MAX: usize = 32;
 pub(crate) fn of_update(update: &Update) -> Content {
     let value = update.body().map(Body::value).map(|value| value.map(canonical));
     let function = update.function().cloned().map(plain_function);
-    idempotency::content([postcard::to_stdvec(&(value, function)).expect("an update can be encoded")])
+    idempotency::content([postcard::to_vec(&(value, function)).expect("an update can be encoded")])
 }
 
 /// Like [`of_update`], for an update that may come with a time to live. Only that tells `expire` from `persist`.

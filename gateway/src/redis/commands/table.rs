@@ -134,7 +134,7 @@ pub(crate) fn below(parent: Option<&'static str>) -> impl Iterator<Item = &'stat
 pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
     static NAMED: LazyLock<HashMap<&[u8], &Command>> =
         LazyLock::new(|| all().map(|command| (command.name.as_bytes(), command)).collect());
-    let name: SmallVec<[u8; NAME_BYTES_MAX]> = name.iter().take(NAME_BYTES_MAX).map(u8::to_ascii_lowercase).collect();
+    let name: SmallVec<u8, NAME_BYTES_MAX> = name.iter().take(NAME_BYTES_MAX).map(u8::to_ascii_lowercase).collect();
     NAMED.get(&name[..]).copied()
 }
 

@@ -60,7 +60,7 @@ impl Message {
 /// Encodes a reply. A reply that is too long is truncated, so that it fits a frame and the asker sees that it is too
 /// long.
 fn encode(value: &impl Serialize) -> Bytes {
-    let mut encoded = postcard::to_stdvec(value).expect("numbers and bytes can be encoded");
+    let mut encoded = postcard::to_vec(value).expect("numbers and bytes can be encoded");
     encoded.truncate(REPLY_BYTES_MAX + 1);
     encoded.into()
 }

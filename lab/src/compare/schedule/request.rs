@@ -127,10 +127,9 @@ pub enum InvalidRequest {
     #[error("a delay of nothing is no fault; write slow:{node}={}", short(DELAY_USUAL))]
     NoDelay { node: NodeId },
     #[error(
-        "a clock that is wrong by less than {} can be followed by the others; write at least that, as in \
-         skew:{node}=+{}",
-        short(Duration::from_millis(SKEW_MS_MIN)),
-        short(Duration::from_millis(SKEW_MS_MIN))
+        "a clock that is wrong by less than {least} can be followed by the others; write at least that, as in \
+         skew:{node}=+{least}",
+        least = short(Duration::from_millis(SKEW_MS_MIN))
     )]
     SmallSkew { node: NodeId },
     #[error("{text:?} are no times; write @FROM-UNTIL with times after the begin of the measurement, as in @5s-9s")]

@@ -16,7 +16,7 @@ use std::time::Duration;
 use quorate_ring::{NodeId, Region};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::request::{DELAY_USUAL, FaultRequest, SKEW_USUAL_MS, Wish};
 use super::target::{FaultKind, Target};

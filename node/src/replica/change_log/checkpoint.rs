@@ -145,7 +145,7 @@ impl PartLog {
         let peers = (placed.homes.len() / 2).min(if options.has(Defect::OneCheckpointEnough) { 1 } else { usize::MAX });
         let all = lock(&self.checkpoints);
         let by_majority = |age: &dyn Fn(&Checkpoint) -> u64| {
-            let mut ages: SmallVec<[u64; 8]> =
+            let mut ages: SmallVec<u64, 8> =
                 all.values().filter(|it| it.since == placed.since).map(age).chain([0]).collect();
             ages.sort_unstable();
             ages.get(peers).copied()

@@ -34,7 +34,7 @@ impl Encoded {
         let fields = (own, (*paxos != PaxosRecord::default()).then_some(paxos), (!is_accepted).then_some(eventual));
         buffer.clear();
         buffer.extend_from_slice(key.as_bytes());
-        *buffer = postcard::to_extend(&fields, std::mem::take(buffer)).expect("a record can be encoded");
+        *buffer = quorate_protocol::encoding::encode(&fields, std::mem::take(buffer)).expect("a record can be encoded");
         Self { bytes: buffer[..].into(), key_bytes: key.as_bytes().len(), generation }
     }
 

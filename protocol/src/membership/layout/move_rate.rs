@@ -40,7 +40,7 @@ mod tests {
     fn only_a_layout_that_can_encode_the_rate_takes_one() {
         assert_eq!(Layout::default().with_move_rate(7), Err(LayoutRefusal::NoMoveRate));
         let set = Layout::default().finalized(ProtocolVersion::V19).with_move_rate(7).expect("it is finalised");
-        let bytes = postcard::to_stdvec(&set).expect("it encodes");
+        let bytes = postcard::to_vec(&set).expect("it encodes");
         assert_eq!(postcard::from_bytes::<Layout>(&bytes).expect("it decodes").move_rate(), NonZeroU64::new(7));
     }
 }

@@ -66,7 +66,7 @@ fn no_state_takes_more_bytes_than_it_says() {
     let author = Authorship { ballot, hlc: Hlc(u64::MAX), op: Some(op(u128::MAX)) };
     let mut state = PaxosState { inc: ballot, seq: DOT_MAX - 1, ..PaxosState::default() };
     let is_true = |state: &PaxosState| {
-        let encoded = postcard::to_stdvec(state).expect("encodes").len();
+        let encoded = postcard::to_vec(state).expect("encodes").len();
         assert!(encoded <= state.bytes(), "{encoded} bytes, said to be {}", state.bytes());
         assert!(state.bytes() < 2 * encoded + 200, "{encoded} bytes, said to be {}", state.bytes());
     };

@@ -442,7 +442,7 @@ impl<'a> Editor<'a> {
         let last = self.end_of_list(end).filter(|_| !self.has(Defect::PushRankedByLength));
         let mut rank = if let Some(Place::Entry(rank, _)) = last { rank } else { step * len as i64 };
         // The name is the same for every attempt of an operation.
-        let name = postcard::to_stdvec(&self.writer.op.ok_or(self.writer.dot)).expect("numbers can be encoded");
+        let name = postcard::to_vec(&self.writer.op.ok_or(self.writer.dot)).expect("numbers can be encoded");
         let id = u64::from_le_bytes(*blake3::hash(&name).as_bytes().first_chunk().expect("a digest has 32 bytes"));
         for value in values {
             rank = rank.saturating_add(step);

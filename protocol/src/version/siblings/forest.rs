@@ -77,7 +77,7 @@ fn is_cut(place: &Place) -> bool {
 
 fn value_of(place: &Place, is_shown: bool, items: &Items) -> Vec<u8> {
     let value: Value<'_, _> = (is_shown, place.name().map(|it| &it[..]).filter(|it| it.len() > NAME_BYTES), items);
-    postcard::to_extend(&value, Vec::with_capacity(64)).expect("numbers and bytes can be encoded")
+    crate::encoding::encode(&value, Vec::with_capacity(64)).expect("numbers and bytes can be encoded")
 }
 
 /// Decodes a row of any tree.

@@ -36,7 +36,7 @@ struct Remembered {
 #[derive(Debug, Default)]
 pub(super) struct Summary {
     /// The counter and the kinds of collection that show anything, in the order of their fields.
-    pub(super) shown: SmallVec<[Shown; 1]>,
+    pub(super) shown: SmallVec<Shown, 1>,
     /// The most bytes that the fields take on disk and on the wire.
     pub(super) encoded_bytes: usize,
     /// The size of all entries and counts, as the limit of a collection counts it.
@@ -59,7 +59,7 @@ pub(super) struct Shown {
 
 impl Summary {
     const EMPTY: &Self =
-        &Self { shown: SmallVec::new_const(), encoded_bytes: 0, size: 0, size_of_notes: 0, size_of_counter: 0 };
+        &Self { shown: SmallVec::new(), encoded_bytes: 0, size: 0, size_of_notes: 0, size_of_counter: 0 };
 
     fn of(map: &Map) -> Self {
         let mut summary = Self::default();

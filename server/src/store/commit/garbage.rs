@@ -78,7 +78,7 @@ impl Garbage {
         let parts = self.parts.lock().clone();
         let _they_are_estimates = match parts.values().copied().fold(0, u64::saturating_add) {
             ..SAVED_BYTES_MIN => fs::remove_file(file),
-            _ => fs::write(file, postcard::to_stdvec(&parts).expect("numbers can be encoded")),
+            _ => fs::write(file, postcard::to_vec(&parts).expect("numbers can be encoded")),
         };
     }
 }

@@ -47,7 +47,7 @@ pub(super) fn write_next(conversion: &Conversion<'_>) -> Result<(), OpenError> {
     let mut writer = Writer { engine: &new, options: &options, batch: WriteBatch::default(), unflushed_bytes: 0 };
     let records = copy_records(conversion, &old, &mut writer)?;
     let hints = copy_hints(directory, &old, &mut writer)?;
-    let layout = postcard::to_stdvec(&conversion.layout).expect("a layout can be written");
+    let layout = postcard::to_vec(&conversion.layout).expect("a layout can be written");
     writer.batch.put_cf(&new.meta(), LAYOUT_KEY, layout);
     writer.write().and_then(|()| node.store(&new)).and_then(|()| new.flush()).map_err(failed)?;
     new.quiesce();
@@ -120,7 +120,7 @@ fn copy_hints(directory: &Path, old: &Engine, writer: &mut Writer<'_>) -> Result
     let mut walk = old.entries_between(&old.hints(), &[], None);
     while let Some((key, value)) = walk.item() {
         let hint = legacy::hint(value).ok_or_else(|| unreadable(directory, "hint", key))?;
-        writer.batch.put_cf(&writer.engine.hints(), key, postcard::to_stdvec(&hint).expect("a hint can be written"));
+        writer.batch.put_cf(&writer.engine.hints(), key, postcard::to_vec(&hint).expect("a hint can be written"));
         hints += 1;
         if writer.write_if_full().map_err(failed)? && progress.is_due() {
             tracing::info!(hints, "converting hints");

@@ -108,7 +108,7 @@ impl TryFrom<Versions> for Siblings {
 
     fn try_from(Versions { context, live }: Versions) -> Result<Self, NotWellFormed> {
         // Only decoding makes a set of a context alone: no versions follow, and no places.
-        let bare = postcard::to_stdvec(&(Known::from(context), 0_u8, 0_u8)).expect("a context can be written");
+        let bare = postcard::to_vec(&(Known::from(context), 0_u8, 0_u8)).expect("a context can be written");
         let bare: quorate_protocol::Siblings = postcard::from_bytes(&bare).expect("a set may have nothing live");
         bare.with_versions(live).map(Self).ok_or(NotWellFormed)
     }

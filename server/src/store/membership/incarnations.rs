@@ -43,7 +43,7 @@ pub(crate) fn begin(
     changes.put_cf(
         &engine.meta(),
         incarnation_key(boot),
-        postcard::to_stdvec(&incarnation).expect("a run has no sequences"),
+        postcard::to_vec(&incarnation).expect("a run has no sequences"),
     );
     history.0.push(incarnation);
     if history.0.len() > INCARNATIONS_MAX {

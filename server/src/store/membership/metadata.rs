@@ -56,7 +56,7 @@ impl NodeRecord {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        postcard::to_extend(self, vec![FORMAT]).expect("a node record has no sequences").into()
+        quorate_protocol::encoding::encode(self, vec![FORMAT]).expect("a node record has no sequences").into()
     }
 
     /// The stored node record; `None` if it is absent or does not decode.
@@ -74,7 +74,7 @@ impl NodeRecord {
         let mut changes = WriteBatch::default();
         changes.put_cf(&engine.meta(), NODE_KEY, self.encode());
         if let Some(layout) = layout {
-            changes.put_cf(&engine.meta(), LAYOUT_KEY, postcard::to_stdvec(layout).expect("a layout can be written"));
+            changes.put_cf(&engine.meta(), LAYOUT_KEY, postcard::to_vec(layout).expect("a layout can be written"));
         }
         engine.write(changes)
     }

@@ -43,7 +43,7 @@ pub enum RecordError {
     Malformed {
         /// The decoder's error.
         #[source]
-        source: postcard::Error,
+        source: quorate_protocol::encoding::DecodeError,
     },
     /// The body decodes and bytes are left.
     #[error("the record has {count} bytes too many")]
@@ -110,7 +110,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<KeyRecord, RecordError> {
         PAXOS => {
             let StoredWithPaxos { own, paxos, eventual } = whole(body)?;
             let accepted = || paxos.accepted.as_ref().map(|accepted| accepted.state.siblings.clone());
-            let missing = RecordError::Malformed { source: postcard::Error::SerdeDeCustom };
+            let missing = RecordError::Malformed { source: serde::de::Error::missing_field("eventual") };
             let eventual = eventual.or_else(accepted).ok_or(missing)?;
             Ok(KeyRecord { own, eventual, paxos })
         }

@@ -64,7 +64,7 @@ pub(crate) fn wiped(
     changes: &mut WriteBatch,
 ) {
     let mark = [WIPED, &boot.0.to_be_bytes(), &seq.0.to_be_bytes()].concat();
-    changes.put_cf(table, mark, postcard::to_stdvec(parts).expect("numbers can be encoded"));
+    changes.put_cf(table, mark, postcard::to_vec(parts).expect("numbers can be encoded"));
 }
 
 /// The names in a range of a bucket, in the range's order.

@@ -123,7 +123,7 @@ fn write(database: &Path, files: &[LostFile]) -> io::Result<()> {
 }
 
 fn save<T: Serialize + ?Sized>(path: &Path, content: &T) -> io::Result<()> {
-    let mut note = postcard::to_stdvec(content).expect("names, numbers and bytes can be written");
+    let mut note = postcard::to_vec(content).expect("names, numbers and bytes can be written");
     note.extend(crc32c::crc32c(&note).to_le_bytes());
     replace_file(path, &note)
 }

@@ -77,7 +77,7 @@ fn undecided_record() -> KeyRecord {
     let vote = |stage| Vote { transaction: Arc::clone(&transaction), hlc: Hlc(78), token: TOKEN, result: None, stage };
     let writes = [Update::Write(Body::Tombstone), Update::Modify(Function::Increment(-1))].map(Stage::Writes);
     let votes: Vec<Vote> = [Stage::Reads, Stage::Committed].into_iter().chain(writes).map(vote).collect();
-    let votes = postcard::from_bytes(&postcard::to_stdvec(&votes).expect("encodes")).expect("decodes");
+    let votes = postcard::from_bytes(&postcard::to_vec(&votes).expect("encodes")).expect("decodes");
     let siblings = written(Body::Value("v".into()));
     let state = PaxosState { inc: BALLOT, seq: 4, siblings, fence: Some(TOKEN), votes, ..PaxosState::default() };
     let answers =
@@ -91,7 +91,7 @@ fn undecided_record() -> KeyRecord {
 }
 
 fn plain<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) -> Vec<u8> {
-    let bytes = postcard::to_stdvec(value).expect("encodes");
+    let bytes = postcard::to_vec(value).expect("encodes");
     assert_eq!(postcard::from_bytes::<T>(&bytes).as_ref(), Ok(value));
     bytes
 }

@@ -9,7 +9,7 @@ use crate::store::records::pages;
 
 /// Leaves with one row each, sorted by id.
 fn leaves(count: u64, bytes: usize) -> Vec<Arc<Page>> {
-    let leaf = |seed| postcard::to_stdvec(&([0_u8; 3], noise(seed, bytes))).expect("encodes");
+    let leaf = |seed| postcard::to_vec(&([0_u8; 3], noise(seed, bytes))).expect("encodes");
     let mut leaves =
         Vec::from_iter((0..count).map(|it| Arc::new(Page::try_from(Bytes::from(leaf(it))).expect("a page"))));
     leaves.sort_by_key(|page| page.id());

@@ -5,7 +5,7 @@ use quorate_client::Kind;
 use quorate_protocol::api::collection::query::Query;
 use rand::rngs::StdRng;
 use rand::seq::index::sample;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::collections::bulks;
 use super::sorted::with_scores;

@@ -87,7 +87,7 @@ fn only_new_clusters_heal_by_default() {
     let upgraded = old.finalized(ProtocolVersion::V21);
     assert_eq!(outlook(&upgraded, &views(&upgraded, &[1], 600)), Some(Outlook::Waits(Obstacle::Off)));
     let drained = step(&upgraded.with_heal_after(60_000).expect("it is finalised"), &[1], 1).expect("it is on");
-    let bytes = postcard::to_stdvec(&drained).expect("it encodes");
+    let bytes = postcard::to_vec(&drained).expect("it encodes");
     assert_eq!(postcard::from_bytes::<Layout>(&bytes).expect("it decodes"), drained);
 }
 

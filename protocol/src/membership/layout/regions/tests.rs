@@ -58,7 +58,7 @@ fn a_region_is_removed_by_one_layout_that_survives_its_encoding() {
     assert_eq!(after.changed(&remove).as_ref(), Ok(&after));
     let to = after.aim(group(0), &after.placement().expect("a ring")).cloned().expect("enough");
     assert!(after.begin(group(0), &to));
-    let decoded = |layout: &Layout| postcard::from_bytes::<Layout>(&postcard::to_stdvec(layout).expect("bytes"));
+    let decoded = |layout: &Layout| postcard::from_bytes::<Layout>(&postcard::to_vec(layout).expect("bytes"));
     assert_eq!(decoded(&after).as_ref(), Ok(&after));
     let of_old_client = decoded(&after.for_client_of(ProtocolVersion::V18)).expect("a layout of 18");
     assert_eq!(of_old_client.of(group(0)).homes.as_slice(), after.of(group(0)).homes.as_slice());

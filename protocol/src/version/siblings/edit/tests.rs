@@ -276,11 +276,11 @@ fn a_full_set_takes_no_more_and_the_delta_of_an_add_stays_small() {
     let mut cluster = Cluster::default();
     cluster.write(0, &Collection { kind: Kind::Set, words: members.collect() }.body());
     let (full, writer) = (cluster.held[0].clone(), cluster.writer(0));
-    assert!(postcard::to_stdvec(&full).expect("encodes").len() <= full.bytes());
+    assert!(postcard::to_vec(&full).expect("encodes").len() <= full.bytes());
     assert_eq!(cluster.run_as(0, put(Kind::Set, "more"), writer), Err(Inapplicable::CollectionFull));
     cluster.run(0, remove(Kind::Set, "00000000000000000007"));
     let delta = cluster.run(0, put(Kind::Set, "more"));
-    assert!(postcard::to_stdvec(&delta).expect("encodes").len() < 90);
+    assert!(postcard::to_vec(&delta).expect("encodes").len() < 90);
 }
 
 proptest! {
@@ -302,7 +302,7 @@ proptest! {
             }
             let (held, mut expired) = (&cluster.held[node], cluster.held[node].clone());
             expired.expire(u64::MAX);
-            let encoded = postcard::to_stdvec(held).expect("encodes");
+            let encoded = postcard::to_vec(held).expect("encodes");
             let decoded: Siblings = postcard::from_bytes(&encoded).expect("decodes");
             for other in sets.iter().chain([&decoded, &expired]) {
                 prop_assert_eq!(other.digest() == held.digest(), other == held);
@@ -329,7 +329,7 @@ proptest! {
                     continue;
                 }
             };
-            let bytes = postcard::to_stdvec(&delta).expect("encodes");
+            let bytes = postcard::to_vec(&delta).expect("encodes");
             prop_assert!(bytes.len() <= delta.bytes());
             prop_assert_eq!(postcard::from_bytes(&bytes), Ok(delta.clone()));
             deltas.push(delta);

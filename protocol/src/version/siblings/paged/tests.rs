@@ -64,7 +64,7 @@ impl Store {
 
     fn merged(&self, one: &Siblings, other: &Siblings) -> Siblings {
         let (merged, mut join) = (one.clone().merged(other), None::<Join>);
-        assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&merged).expect("it applies")), Ok(merged.clone()));
+        assert_eq!(postcard::from_bytes(&postcard::to_vec(&merged).expect("it applies")), Ok(merged.clone()));
         self.settled(&merged).unwrap_or_else(|| {
             loop {
                 let (next, is_done) = self.run(|pager| {
