@@ -21,8 +21,8 @@ use crate::{Archive, ArchiveError, Manifest};
 const PREFIX: &str = "reading-";
 
 /// How long a pin counts. A reader renews its pin every `RENEW_EVERY`.
-const LASTS: Duration = Duration::from_secs(24 * 60 * 60);
-const RENEW_EVERY: Duration = Duration::from_secs(10 * 60);
+const LASTS: Duration = Duration::from_hours(24);
+const RENEW_EVERY: Duration = Duration::from_mins(10);
 
 /// A store that takes no writes must not hold up a restore.
 const WRITE_WITHIN: Duration = Duration::from_secs(10);

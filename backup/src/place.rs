@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep};
 use crate::{ArchiveError, Note, s3};
 
 /// How long one request is retried.
-const PATIENCE: Duration = Duration::from_secs(10 * 60);
+const PATIENCE: Duration = Duration::from_mins(10);
 
 /// How long a request is retried while the store has never answered: the store's address may be wrong, and no work is
 /// lost.

@@ -181,7 +181,7 @@ fn refused(refusal: clap::Error, arguments: &[OsString]) -> Exit {
 
 /// Whether arguments that do not parse as a whole still say `--output json`.
 fn asks_for_json(arguments: &[OsString]) -> bool {
-    let pairs = arguments.windows(2).any(|pair| pair[0] == "--output" && pair[1] == "json");
+    let pairs = arguments.array_windows().any(|[name, value]| name == "--output" && value == "json");
     pairs || arguments.iter().any(|argument| argument == "--output=json")
 }
 

@@ -57,7 +57,7 @@ impl Client {
     /// use std::time::Duration;
     /// use quorate_client::Level;
     ///
-    /// let orders = kv.create_bucket("orders").level(Level::Linearizable).feed(Duration::from_secs(3600)).await?;
+    /// let orders = kv.create_bucket("orders").level(Level::Linearizable).feed(Duration::from_hours(1)).await?;
     /// orders.put("order:1", "paid").await?;
     /// # Ok(())
     /// # }

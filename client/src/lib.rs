@@ -10,7 +10,7 @@
 //! use quorate_client::{Client, Level};
 //!
 //! let kv = Client::connect("127.0.0.1:7400,127.0.0.1:7401").await?;
-//! kv.put("session:7", "kim").ttl(Duration::from_secs(1800)).await?;
+//! kv.put("session:7", "kim").ttl(Duration::from_mins(30)).await?;
 //! let user = kv.get("session:7").at_level(Level::One).await?.single()?;
 //! let visits = kv.incr("visits", 1).await?;
 //! # Ok(())

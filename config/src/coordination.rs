@@ -27,7 +27,7 @@ pub struct Coordination {
 impl Coordination {
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
         const SHORTEST: Duration = MILLISECOND;
-        const LONGEST: Duration = Duration::from_secs(10 * 60);
+        const LONGEST: Duration = Duration::from_mins(10);
         let mut table = decoder.table("coordination", "[coordination]", subtable);
         let coordination = Self {
             hedge_after: table.key("hedge_after").within(SHORTEST, LONGEST).or(30 * MILLISECOND),

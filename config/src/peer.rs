@@ -36,7 +36,7 @@ pub struct Peer {
 impl Peer {
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
         const SHORTEST: Duration = MILLISECOND;
-        const LONGEST: Duration = Duration::from_secs(10 * 60);
+        const LONGEST: Duration = Duration::from_mins(10);
         let mut table = decoder.table("peer", "[peer]", subtable);
         let connect_timeout = table.key("connect_timeout").within(SHORTEST, LONGEST).or(SECOND);
         let heartbeat_interval = table.key("heartbeat_interval").within(SHORTEST, LONGEST).or(500 * MILLISECOND);

@@ -21,7 +21,7 @@ use crate::monitor::{Endpoint, Headers};
 
 pub(crate) const MILLISECOND: Duration = Duration::from_millis(1);
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
-pub(crate) const HOUR: Duration = Duration::from_secs(60 * 60);
+pub(crate) const HOUR: Duration = Duration::from_hours(1);
 
 /// A type that a key of the configuration can have.
 pub(crate) trait Setting: Sized {

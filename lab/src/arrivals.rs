@@ -166,11 +166,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_schedule_that_is_dropped_ends_its_thread_at_once() {
-        let arrivals = Arrivals::start(
-            Instant::now() + Duration::from_secs(3_600),
-            Times::draw(Duration::from_secs(1), 10.0, 7),
-            1,
-        );
+        let arrivals =
+            Arrivals::start(Instant::now() + Duration::from_hours(1), Times::draw(Duration::from_secs(1), 10.0, 7), 1);
         let begin = Instant::now();
         drop(arrivals);
         assert!(begin.elapsed() < Duration::from_secs(10));

@@ -214,8 +214,8 @@ fn checked_members(spec: &RingSpec, replicas: u8) -> Result<Vec<Member>, Placeme
     }
     let mut members = spec.members.clone();
     members.sort_unstable();
-    if let Some(pair) = members.windows(2).find(|pair| pair[0].id == pair[1].id) {
-        return Err(PlacementError::DuplicateMember { node: pair[0].id });
+    if let Some([member, _]) = members.array_windows().find(|[one, next]| one.id == next.id) {
+        return Err(PlacementError::DuplicateMember { node: member.id });
     }
     if members.len() < usize::from(replicas) {
         return Err(PlacementError::TooFewMembers { members: members.len(), replicas });

@@ -115,8 +115,8 @@ impl TryFrom<Vec<(Region, u8)>> for Copies {
 
     fn try_from(mut counts: Vec<(Region, u8)>) -> Result<Self, InvalidCopies> {
         counts.sort_unstable();
-        if let Some(pair) = counts.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-            return Err(InvalidCopies::Twice(pair[0].0));
+        if let Some([(region, _), _]) = counts.array_windows().find(|[one, next]| one.0 == next.0) {
+            return Err(InvalidCopies::Twice(*region));
         }
         let total: usize = counts.iter().map(|(_, count)| usize::from(*count)).sum();
         if counts.iter().any(|(_, count)| *count == 0) || !(1..=REPLICAS_MAX.into()).contains(&total) {

@@ -32,7 +32,7 @@ use tokio::time::Instant;
 
 /// How long a fastest way is remembered, at least; at most twice as long. Longer than injected faults last, short
 /// enough for unsynchronised clocks.
-pub const SPAN: Duration = Duration::from_secs(60);
+pub const SPAN: Duration = Duration::from_mins(1);
 
 /// A request and its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -215,7 +215,7 @@ mod tests {
                 let Delays { out, back } = ways.measure(&Exchange { sent, shown, heard: sent + micros(400) });
                 assert_eq!(out + back, micros(400), "{second}");
             }
-            let sent = start + Duration::from_secs(3_600);
+            let sent = start + Duration::from_hours(1);
             let shown = (1_000_000_000 + 3_600 * 1_000_000 + 20_200 + sign * 3_600 * numerator).unsigned_abs();
             let Delays { out, .. } = ways.measure(&Exchange { sent, shown, heard: sent + micros(40_400) });
             let wrong = out.abs_diff(micros(20_200));

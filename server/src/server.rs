@@ -446,7 +446,7 @@ fn store_options(config: &Config, sizes: Sizes, shares: Shares, rules: Options) 
         pending_bytes_max: sizes.commit_queue,
         pending_writes_max: config.store.commit_queue_max,
         batch_writes_max: config.store.commit_batch_max,
-        compact_after: Duration::from_secs(60),
+        compact_after: Duration::from_mins(1),
         rules,
         ..StoreOptions::default()
     }

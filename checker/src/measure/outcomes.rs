@@ -132,6 +132,6 @@ fn bucket(window: Window, begin: Nanos, Counts { ok, refused, unknown }: Counts)
 fn longest_gap(window: Window, mut answers: Vec<Nanos>) -> Gap {
     answers.extend([window.begin_ns, window.end_ns]);
     answers.sort_unstable();
-    let gaps = answers.windows(2).map(|pair| Gap { begin_ns: pair[0], end_ns: pair[1], ns: pair[1] - pair[0] });
+    let gaps = answers.array_windows().map(|&[begin_ns, end_ns]| Gap { begin_ns, end_ns, ns: end_ns - begin_ns });
     gaps.reduce(|longest, gap| if gap.ns > longest.ns { gap } else { longest }).expect("a window has two ends")
 }

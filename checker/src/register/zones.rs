@@ -144,7 +144,7 @@ impl Clusters {
 fn conflict(zones: Vec<Zone>) -> Option<(Zone, Zone)> {
     let (mut forward, backward): (Vec<Zone>, Vec<Zone>) = zones.into_iter().partition(Zone::is_forward);
     forward.sort_unstable_by_key(|zone| zone.ended.at);
-    let overlap = forward.windows(2).find(|pair| pair[1].ended.at < pair[0].began.at);
+    let overlap = forward.array_windows().find(|[first, second]| second.ended.at < first.began.at);
     if let Some(&[first, second]) = overlap {
         let later = first.began.at < second.began.at && first.ended.operation != NONE;
         return Some(if later { (second, first) } else { (first, second) });

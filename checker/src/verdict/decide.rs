@@ -295,7 +295,7 @@ fn ambiguous_cover(tasks: &[(usize, Task<MultiValueOperation>)]) -> Option<usize
     written.sort_unstable();
     written.dedup();
     let several: BTreeSet<ValueId> =
-        written.windows(2).filter(|pair| pair[0].0 == pair[1].0).map(|pair| pair[0].0).collect();
+        written.array_windows().filter(|[one, next]| one.0 == next.0).map(|[one, _]| one.0).collect();
     let mut writes = tasks.iter().filter_map(|(at, task)| match &task.operation {
         MultiValueOperation::EventualPut { covered, .. } | MultiValueOperation::UncertainPut { covered, .. } => {
             Some((*at, covered))

@@ -91,7 +91,7 @@ fn retention(text: &str) -> Result<Retention, String> {
         .map_err(|error| format!("{error}; write a time such as 90min or 6months"))?;
     let is_ambiguous = in_months != text;
     // restic counts by the calendar: a month may have 31 days in place of 30.44, and a year one more.
-    let slack = if is_ambiguous { time / 50 + Duration::from_secs(24 * 60 * 60) } else { Duration::ZERO };
+    let slack = if is_ambiguous { time / 50 + Duration::from_hours(24) } else { Duration::ZERO };
     Ok(Retention { time: time.saturating_add(slack), is_ambiguous })
 }
 
@@ -160,7 +160,7 @@ fn past(text: &str, now: SystemTime) -> Result<SystemTime, &'static str> {
     };
     match time.filter(|time| *time >= UNIX_EPOCH) {
         // The newest backup would be taken, which has the very mistake that is to be undone.
-        Some(time) if time > now + Duration::from_secs(60) => Err("that is in the future; check its time zone"),
+        Some(time) if time > now + Duration::from_mins(1) => Err("that is in the future; check its time zone"),
         time => time.ok_or("write '10 minutes ago', or a time with its zone, such as 2027-01-31T14:05:00+01:00"),
     }
 }
@@ -196,7 +196,7 @@ mod tests {
     fn a_time_is_in_the_past_and_has_a_zone() {
         let now = humantime::parse_rfc3339("2027-01-31T13:15:00Z").expect("a time");
         for text in ["10 minutes ago", "9min 60s ago", "2027-01-31T14:04:59+01:00", "2027-01-31 13:05:00.000Z"] {
-            assert_eq!(past(text, now), Ok(now - Duration::from_secs(600)), "{text}");
+            assert_eq!(past(text, now), Ok(now - Duration::from_mins(10)), "{text}");
         }
         for text in ["", "ago", "10 minutes", "2027-01-31 13:05:00", "2027-01-31T14:05:00Z", "99 years ago"] {
             assert!(past(text, now).is_err(), "{text}");

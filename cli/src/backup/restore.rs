@@ -48,7 +48,7 @@ const BATCH_BYTES: usize = 4 << 20;
 const BATCHES_MAX: usize = 4;
 
 /// For how long a write that fails is tried again.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const PATIENCE: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct Mode {

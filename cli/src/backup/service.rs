@@ -25,7 +25,7 @@ use crate::error::exit::Exit;
 use crate::output::{self, note};
 
 /// How often the service reads a sample of earlier files.
-const SAMPLE_EVERY: Duration = Duration::from_secs(60 * 60);
+const SAMPLE_EVERY: Duration = Duration::from_hours(1);
 
 /// Pruning lists all backups. For each so many, the service leaves it out in one more run.
 const LISTED_PER_RUN: usize = 500;
@@ -42,7 +42,7 @@ pub(super) struct Options {
 }
 
 fn period(text: &str) -> Result<Duration, &'static str> {
-    let allowed = Duration::from_millis(100)..=Duration::from_secs(7 * 24 * 60 * 60);
+    let allowed = Duration::from_millis(100)..=Duration::from_hours(7 * 24);
     humantime::parse_duration(text)
         .ok()
         .filter(|it| allowed.contains(it))

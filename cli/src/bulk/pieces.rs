@@ -27,7 +27,7 @@ const PIECE_BYTES: usize = 256 << 10;
 
 /// A margin for clock skew. A collection that expires within this time may already have expired on a node, and the next
 /// piece creates the collection again.
-const CLOCK_MARGIN: Duration = Duration::from_secs(60);
+const CLOCK_MARGIN: Duration = Duration::from_mins(1);
 
 /// The failure of a piece whose list does not have the length that the earlier pieces add up to.
 pub(super) const MISPLACED: Reason = Reason::Inapplicable { why: Inapplicable::NoSuchIndex };

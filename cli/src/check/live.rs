@@ -45,13 +45,13 @@ use crate::{output, process};
 
 /// Together they bound the history of a level, at 60,000 operations.
 const RATE_MAX: i64 = 200;
-const ROUND_MAX: Duration = Duration::from_secs(300);
+const ROUND_MAX: Duration = Duration::from_mins(5);
 
 /// As long as the prefix of a right can be.
 const PREFIX_BYTES_MAX: usize = 128;
 
 /// Values expire, in case the probe cannot delete them. It takes so long that a wrong clock does not end one early.
-const TTL: Duration = Duration::from_secs(24 * 3600);
+const TTL: Duration = Duration::from_hours(24);
 
 // The options of the probe. A doc comment would replace the help of the command.
 #[derive(Clone, Debug, Args)]

@@ -151,7 +151,7 @@ impl Attempt {
             "incr" => json!(call.change(kv.incr(key, 1)).await?),
             "append" => json!(call.change(kv.append(key, "6")).await?),
             "set_if_greater" => json!(call.change(kv.set_if_greater(key, 6)).await?),
-            "expire" => json!(call.change(kv.expire(key, Duration::from_secs(3600))).await?),
+            "expire" => json!(call.change(kv.expire(key, Duration::from_hours(1))).await?),
             "persist" => json!(call.change(kv.persist(key)).await?),
             "update" => {
                 json!(with!(call, kv.clone().json::<i64>(), ttl).update(key, |it| it.unwrap_or(0) + 1).await?.value)

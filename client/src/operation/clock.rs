@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// The longest deadline that an operation can have; a longer deadline is cut to this one. The limit keeps arithmetic on
 /// deadlines from overflowing.
-pub const DEADLINE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+pub const DEADLINE_MAX: Duration = Duration::from_hours(24);
 
 /// The maximum time cut from the coordinator's deadline, so that its failure report arrives before the client's
 /// deadline.

@@ -17,7 +17,7 @@ use crate::{Order, Shop, ShopError};
 pub const REPORT_LOCK: &str = "lock:report";
 
 /// For how long a server that has died blocks reports.
-const LOCK_TTL: Duration = Duration::from_secs(60);
+const LOCK_TTL: Duration = Duration::from_mins(1);
 const LOCK_WAIT: Duration = Duration::from_secs(5);
 
 /// The value of the keys `report:NUMBER` and `latest-report`.

@@ -39,7 +39,7 @@ pub(super) const TRANSFER_MAX: Duration = Duration::from_secs(30);
 
 /// The longest pause between requests, which is longer than load balancers keep an idle connection. If the node closed
 /// the connection first, a request on its way would fail.
-const IDLE_MAX: Duration = Duration::from_secs(65 * 60);
+const IDLE_MAX: Duration = Duration::from_mins(65);
 
 /// Chunks up to this size do not count as memory: hyper keeps only a few.
 const SMALL_BYTES: usize = 1 << 10;

@@ -28,7 +28,7 @@ use super::problem::Problem;
 use crate::session_token::SessionToken;
 
 /// The longest time that `Quorate-Deadline` gives a request.
-const DEADLINE_MAX: Duration = Duration::from_secs(60);
+const DEADLINE_MAX: Duration = Duration::from_mins(1);
 
 // The options that are headers, for `Head::takes`.
 pub(super) const LEVEL: &str = "Quorate-Level";

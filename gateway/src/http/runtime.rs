@@ -133,12 +133,12 @@ mod tests {
     #[tokio::test]
     async fn a_wait_ends_at_its_own_time_whatever_was_given_up_before() {
         let timer = SharedTimer::default();
-        for given_up in [Duration::from_millis(50), Duration::from_secs(3_600)] {
+        for given_up in [Duration::from_millis(50), Duration::from_hours(1)] {
             // waits for: nothing, it is given up at once
             let _given_up = poll!(timer.sleep(given_up));
             let (begun, length) = (Instant::now(), Duration::from_millis(150));
             // waits for: the timer, which is what is tested
-            tokio::time::timeout(Duration::from_secs(60), timer.sleep(length)).await.expect("it ends");
+            tokio::time::timeout(Duration::from_mins(1), timer.sleep(length)).await.expect("it ends");
             assert!(begun.elapsed() >= length);
         }
     }

@@ -35,7 +35,7 @@ const EVERY: Duration = Duration::from_millis(200);
 const DEADLINE: Duration = Duration::from_secs(1);
 
 /// How long a workload runs at most. Its values live twice as long, in case that they cannot be deleted.
-const LASTS: Duration = Duration::from_secs(30 * 60);
+const LASTS: Duration = Duration::from_mins(30);
 
 /// One operation of the workload.
 #[derive(Serialize, ToSchema)]

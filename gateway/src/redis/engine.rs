@@ -56,7 +56,7 @@ pub(crate) const AT_ONCE_MAX: usize = 32;
 const CURSORS_KEPT: usize = 4_096;
 
 /// How long a command waits for a transaction that holds its key.
-const HELD_MAX: Duration = Duration::from_secs(60);
+const HELD_MAX: Duration = Duration::from_mins(1);
 
 /// If `TIME` is further ahead of the clock than this limit, the clock has stepped back.
 const AHEAD_MICROS_MAX: u64 = 1_000_000;

@@ -23,7 +23,7 @@ use super::regions::{RegionError, RegionSpec};
 /// Round trips above this may make a node count as down, by the usual heartbeat time-out.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// Longest delay that can be asked for. Every request has given up long before; a longer one is better made by a cut.
-const DELAY_MAX: Duration = Duration::from_secs(60);
+const DELAY_MAX: Duration = Duration::from_mins(1);
 /// Largest error of a clock that can be asked for, in milliseconds: a year. Stamps have no room for thousands of years.
 const SKEW_MS_MAX: u64 = 365 * 24 * 3600 * 1000;
 
@@ -423,7 +423,7 @@ mod tests {
     #[test]
     fn faults_beyond_all_measure_are_refused_and_change_nothing() {
         let mut state = FaultState::default();
-        let hours = Duration::from_secs(1000 * 3600);
+        let hours = Duration::from_hours(1000);
         let refused = state.slow(N3, hours).expect_err("1000 hours");
         assert_eq!(
             refused.to_string(),

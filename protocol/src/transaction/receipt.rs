@@ -35,7 +35,7 @@ use crate::{Body, ClientId, Dot, SealedContext};
 pub const PREFIX: &[u8] = b"\xffquorate receipt{";
 
 /// How long a receipt stays.
-pub const TTL: Duration = Duration::from_secs(24 * 60 * 60);
+pub const TTL: Duration = Duration::from_hours(24);
 
 /// The most bytes of a receipt that a client makes. Only the result that a node adds can be longer.
 pub const GIVEN_BYTES_MAX: usize = 512;

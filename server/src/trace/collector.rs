@@ -19,7 +19,7 @@ const SEND_WITHIN: Duration = Duration::from_secs(5);
 /// The pauses double, so the retries of a batch span 16 to 31 seconds: enough for a collector to restart.
 const RETRIES_MAX: usize = 5;
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+const RETRY_AFTER_MAX: Duration = Duration::from_mins(1);
 
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 

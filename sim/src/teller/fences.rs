@@ -78,7 +78,7 @@ impl Fences {
         let version = |write: &Write| Some(census.contained(write.key, &write.id)?.token);
         let mut applied = Vec::from_iter(self.0.iter().filter(|write| version(write).is_some()));
         applied.sort_by_key(|write| (write.key, version(write)));
-        let late = applied.windows(2).filter_map(|pair| late(pair[0], pair[1]));
+        let late = applied.array_windows().filter_map(|&[before, after]| late(before, after));
         let refused = self.0.iter().filter_map(|write| refused_without_reason(write, &applied));
         let lasting = applied.iter().filter_map(|write| lacks_expiry(write, census));
         late.chain(refused).chain(lasting).collect()

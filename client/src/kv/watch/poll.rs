@@ -19,7 +19,7 @@ use crate::operation::clock::micros;
 use crate::operation::operation;
 
 /// How long a node may hold a long poll.
-const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(300);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// A node's answer. It names no replicas if the node was asked as one of all members.
 pub(super) type Heard = (News<Bytes>, Option<Replicas>);

@@ -30,14 +30,14 @@ use crate::compare::schedule::Target;
 use crate::compare::stage::{StageError, across, told};
 
 /// How long nodes may take to agree, after their start and after the faults.
-const SETTLED_WITHIN: Duration = Duration::from_secs(60);
+const SETTLED_WITHIN: Duration = Duration::from_mins(1);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Looks for one write at one node, before another write is tried.
 const LOOKS_MAX: usize = 20;
 /// Deadline of the calls that find out whether nodes agree.
 const LOOK_MAX: Duration = Duration::from_secs(2);
 /// How long the owner's command may take.
-const COMMAND_MAX: Duration = Duration::from_secs(60);
+const COMMAND_MAX: Duration = Duration::from_mins(1);
 /// A partition counts as effective once no write has crossed it for this long.
 const APART_MIN: Duration = Duration::from_millis(800);
 /// The longest time before a fault that still counts as "just before".

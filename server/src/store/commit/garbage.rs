@@ -26,7 +26,7 @@ use crate::store::engine::{Engine, Table};
 use crate::store::{Shared, StoreError, StoreOptions};
 
 const QUIET: Duration = Duration::from_secs(2);
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// Less garbage is not worth a flush.
 const BYTES_MIN: u64 = 128 << 10;

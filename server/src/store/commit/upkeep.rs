@@ -27,7 +27,7 @@ const POLL_EVERY: Duration = Duration::from_millis(250);
 
 /// The first and the longest pause before something is tried again.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const PAUSE_MAX: Duration = Duration::from_mins(1);
 
 /// The maintenance threads. Each thread ends when its sender is dropped.
 #[derive(Default)]

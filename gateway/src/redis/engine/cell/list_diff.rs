@@ -86,7 +86,7 @@ impl ListDiff {
         };
         let mut commands = Vec::from_iter(replaced.into_iter().map(|(index, value)| Command::Set(index as i64, value)));
         commands.push(Command::Trim(first as i64, end as i64 - 1));
-        let gaps = kept.windows(2).flat_map(|pair| pair[0].end..pair[1].start).rev();
+        let gaps = kept.array_windows().flat_map(|[one, next]| one.end..next.start).rev();
         commands.push(Command::Remove {
             kind: Kind::List,
             names: gaps.map(|index| (index - first).to_string().into()).collect(),

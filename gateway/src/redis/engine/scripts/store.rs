@@ -31,7 +31,7 @@ const BUCKET: &str = "redis-scripts";
 /// The keys for loaded texts in each set.
 const WAYS: usize = 8;
 const EVAL_WAY: &str = "eval";
-const EVAL_TTL: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const EVAL_TTL: Duration = Duration::from_hours(30 * 24);
 
 /// The maximum number of writes in the background. A text that finds no free writer, or whose write fails, is stored
 /// upon a later use.
