@@ -94,9 +94,11 @@ impl Converter<'_> {
         let mut items = Vec::new();
         let mut push = |value: Value| self.value(&value, depth).map(|item| items.push(item));
         if let Value::Table(map) = table.raw_get("map")? {
-            map.for_each(|name, value| push(name).and_then(|()| push(value))).map(|()| Reply::Map(items))
+            // `for_each` would take one of Lua's 200 nested calls for each level.
+            let mut push_both = |(name, value)| push(name).and_then(|()| push(value));
+            map.pairs().try_for_each(|pair| push_both(pair?)).map(|()| Reply::Map(items))
         } else if let Value::Table(set) = table.raw_get("set")? {
-            set.for_each(|member, _: bool| push(member)).map(|()| Reply::Set(items))
+            set.pairs::<Value, bool>().try_for_each(|pair| push(pair?.0)).map(|()| Reply::Set(items))
         } else {
             table.sequence_values().try_for_each(|value| push(value?)).map(|()| Reply::Array(items))
         }

@@ -102,6 +102,7 @@ pub(crate) fn caught(lua: &Lua, error: Value) -> Result<Value> {
     match &error {
         Value::Error(error) => match cause(error) {
             Error::MemoryError(_) => Err(Run::of(lua).stop(Stop::Memory)),
+            Error::StackError => Err(Run::of(lua).stop(Stop::Stack)),
             Error::RuntimeError(message) => message.as_str().into_lua(lua),
             error => match error.downcast_ref() {
                 Some(CommandError(text)) => lua.create_table_from([("err", text.as_str())]).map(Value::Table),

@@ -51,11 +51,13 @@ impl Encoder<'_> {
             Some(_) if !is_sparse_an_object => Err(self.refuse("table", "excessively sparse array")),
             _ => {
                 let mut before = "{";
-                table.for_each(|key, value| {
+                // `for_each` would take one of Lua's 200 nested calls for each level.
+                for pair in table.pairs() {
+                    let (key, value) = pair?;
                     self.put(std::mem::replace(&mut before, ","))?;
                     self.key(&key)?;
-                    self.value(&value, depth)
-                })?;
+                    self.value(&value, depth)?;
+                }
                 self.put("}")
             }
         }

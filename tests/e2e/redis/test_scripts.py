@@ -140,6 +140,8 @@ def test_a_script_that_grows_without_end_is_not_applied(cluster, text):
     ("text", "error"),
     [
         ("local t = {} t[1] = t return t", "reached lua stack limit"),
+        ("local t = {} t.map = {t} return t", "reached lua stack limit"),
+        ("local t = {} t.set = {[t] = true} return t", "reached lua stack limit"),
         ("local t = {} t.t = t cjson.encode(t)", "excessive nesting"),
         ("cjson.decode(('['):rep(1e5))", "too many nested"),
         (r"cmsgpack.unpack(('\145'):rep(1e5))", "Too many nested"),
