@@ -163,7 +163,7 @@ def test_the_unit_still_takes_init_for_one_start(machine):
 def test_the_package_has_the_licences_of_what_is_linked(package, tmp_path):
     subprocess.run(["dpkg-deb", "--extract", package, tmp_path], check=True)
     notices = (tmp_path / "usr/share/doc/quorate/copyright").read_text()
-    for name in ["rocksdb/LICENSE.Apache", "liblz4/lib/LICENSE", "c_src/mimalloc/", "\ntokio "]:
+    for name in ["rocksdb/LICENSE.Apache", "liblz4/lib/LICENSE", "mimalloc/LICENSE", "\ntokio "]:
         assert name in notices
     assert "GNU GENERAL PUBLIC LICENSE" not in notices and "\nproptest " not in notices
 
