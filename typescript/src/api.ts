@@ -186,7 +186,7 @@ export type Step = {
   bucket?: string | null;
   /** What `incr` adds; 1 if absent. */
   by?: number | null;
-  command?: null | Words;
+  command?: Words | null;
   content_type?: string | null;
   /** Of `put`: the value expires at this time, in milliseconds since 1970. */
   expires_ms?: number | null;
@@ -221,7 +221,7 @@ export type Entry = {
 };
 
 export type Outcome = Item & {
-  problem?: null | Problem;
+  problem?: Problem | null;
   /** What the operation would have been answered alone. */
   status: number;
 };

@@ -16,10 +16,11 @@ use crate::failure::{Kind, may_be_applied};
 
 const MEDIA_TYPE: &str = "application/problem+json";
 
-/// A request has failed.
+// A doc comment here would split the schema in two.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Problem(#[schema(inline)] pub(super) Box<Fields>);
 
+/// A request has failed.
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub(super) struct Fields {
     title: &'static str,
