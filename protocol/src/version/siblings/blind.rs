@@ -97,6 +97,19 @@ mod tests {
     }
 
     #[test]
+    fn a_delete_removes_an_overwritten_value_only_if_it_has_seen_that_value() {
+        let winner = put(2, 20, true, None);
+        let both = put(1, 10, true, None).merged(&winner);
+        let after_delete_of = |seen: &Siblings| {
+            let dot = Dot { actor: Actor::Node { node: NodeId(3), epoch: KeyEpoch(1) }, n: 1 };
+            let version = Version { body: Body::Tombstone, hlc: Hlc(30), op: None, is_blind: false };
+            shown(&both.clone().merged(&Siblings::delta(seen.context().clone(), dot, version)))
+        };
+        assert!(after_delete_of(&both).is_empty());
+        assert_eq!(after_delete_of(&winner), [1]);
+    }
+
+    #[test]
     fn an_overwritten_value_does_not_return_when_the_winner_expires() {
         let mut siblings = put(1, 10, true, None).merged(&put(2, 20, true, Some(500))).merged(&put(3, 5, false, None));
         assert_eq!(shown(&siblings), [2, 3]);

@@ -16,7 +16,7 @@ use quorate_protocol::api::feed::{
     FeedItem, FeedReply, FeedRequest, Freshness, PAGE_KEYS, PartitionProgress, Progress,
 };
 use quorate_protocol::membership::incarnation::{IncarnationId, Position, Sighting};
-use quorate_protocol::{BucketId, Context, Level, Tick};
+use quorate_protocol::{BucketId, Context, Level, Siblings, Tick};
 use quorate_ring::{NodeId, PartitionId};
 
 use super::bound::Ledger;
@@ -59,6 +59,14 @@ fn key_in(partition: PartitionId) -> Key {
 fn keyspace_of(world: &World, feed: u64) -> BucketId {
     let mut feeds = world.layouts.values().flat_map(|layout| layout.feeds());
     feeds.find(|(_, it)| it.id == feed).expect("a layout has the feed").0
+}
+
+/// The values of the blind puts that `context` covers, and that no node has replaced. A read with that context lacks
+/// such a value only if a newer put overwrites it, and the value shows again if a write replaces only the newer put.
+fn unreplaced_puts(world: &World, stored: Key, context: &Context) -> BTreeSet<Bytes> {
+    let all = world.nodes.values().fold(Siblings::empty(), |all, node| all.merged(&node.view(stored).eventual));
+    let puts = all.live().filter(|(dot, version)| version.is_blind && context.covers(*dot));
+    puts.filter_map(|(_, version)| version.value().cloned()).collect()
 }
 
 impl Consumer {
@@ -113,6 +121,7 @@ impl Consumer {
         for (partition, item) in page.events {
             let (key, stored) = (key_in(partition), key_in(partition).within(keyspace));
             let (row, seen) = (self.copy.entry(key).or_default(), self.seen.entry(stored).or_default());
+            let mut overwritten = BTreeSet::new();
             let values = match item {
                 FeedItem::Reset => {
                     row.is_marked = true;
@@ -126,15 +135,20 @@ impl Consumer {
                     BTreeSet::new()
                 }
                 FeedItem::Key(_, read) => {
-                    seen.merge(&open(key, &read.context).0);
-                    values(&read.siblings).into_iter().collect()
+                    let context = open(key, &read.context).0;
+                    seen.merge(&context);
+                    let values = BTreeSet::from_iter(values(&read.siblings));
+                    if !values.is_empty() {
+                        overwritten = unreplaced_puts(world, stored, &context);
+                    }
+                    values
                 }
             };
             world.trace.say(world.now, format_args!("the consumer has {values:?} of {key}, and has seen {seen}"));
             if let Some(value) = values.intersection(&row.replaced).next() {
                 return Some(Violation::new("feed-went-back", format!("{key} holds {value:?} again")));
             }
-            row.replaced.extend(&row.values - &values);
+            row.replaced.extend(&(&row.values - &values) - &overwritten);
             (row.values, row.is_marked) = (values, false);
         }
         if !saves_cursor {
