@@ -8,6 +8,8 @@
 //!
 //! When a customer hangs up, axum drops the handler at its current `await`. No handler needs code for that.
 
+#![expect(clippy::result_large_err, reason = "each request returns one result, so its size costs little")]
+
 mod error;
 mod orders;
 mod products;
