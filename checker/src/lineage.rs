@@ -223,7 +223,7 @@ impl Lineage {
     }
 
     /// Whether a blind put among `shown` may have overwritten `node`, or a write that had covered `node` by `time`.
-    fn may_be_overwritten(&self, walker: &mut Walker, (shown, time): (&[u32], Nanos), node: u32) -> bool {
+    pub(crate) fn may_be_overwritten(&self, walker: &mut Walker, (shown, time): (&[u32], Nanos), node: u32) -> bool {
         let Some(winner) = shown.iter().copied().find(|it| self.node(*it).is_blind) else { return false };
         let (mut stack, mut met) = (vec![node], BTreeSet::new());
         while let Some(node) = stack.pop() {

@@ -348,6 +348,19 @@ fn with_covers_only_what_was_replaced_unseen_is_lost() {
     assert_eq!(update(&["v0"]), (0, 1), "v2 is a sibling of v1");
 }
 
+#[test]
+fn a_put_that_the_base_has_overwritten_is_no_lost_update() {
+    for (covered_by_b, expected) in [(&[][..], (0, 1)), (&["a"], (1, 1))] {
+        let mut script = script("quorum");
+        script.history.header.remove(crate::history::LISTS_OVERWRITTEN);
+        script.put(1, "a", &[], 0, 10);
+        script.put(2, "b", covered_by_b, 5, 15);
+        script.read(3, &["a"], 8, 12);
+        script.put(3, "c", &["a", "b"], 20, 30);
+        assert_eq!(counts(measure(&script.history, &subject("quorum", SECOND)).lost_updates), expected);
+    }
+}
+
 /// A retried blind put does not say what it covered. That must not hide the lost updates of its key.
 #[test]
 fn a_blind_strict_write_loses_an_update_without_saying_what_it_covered() {

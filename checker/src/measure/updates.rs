@@ -9,7 +9,7 @@
 //!
 //! **What proves it.**
 //! - Where writes say what they covered: the update is among what this write covered itself, and neither in the base
-//!   nor replaced by what is.
+//!   nor replaced or overwritten by what is.
 //! - On a plain register: the update was called after all of the base had returned, and returned before this write was
 //!   called. The same holds for a blind write on a key whose writes are all at `quorum`, `each_quorum` or `all`.
 //! - Elsewhere (siblings, and nobody says what was covered) nothing is judged: the write may stand beside the update.
@@ -128,6 +128,7 @@ impl Judge<'_> {
                 base.shown.binary_search(&node).is_ok()
                     || lineage.removed_by(node, base.end)
                     || walker.reaches(lineage, &base.shown, node)
+                    || lineage.may_be_overwritten(walker, (&base.shown, base.end), node)
             };
             let mut covered = lineage.covers(write).iter().copied().filter(|node| update(*node));
             return covered.any(|node| !seen(&mut self.walker, node));
