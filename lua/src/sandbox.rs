@@ -88,7 +88,7 @@ impl Sandbox {
         let Call { keys, args, seed, monitor } = call;
         let bytes_before = self.lua.used_memory();
         *Run::of(&self.lua) = Run { monitor: Some(monitor), bytes_before, random: seed, ..Run::default() };
-        // mlua panics if a function gets nearly 8,000 strings.
+        // A panic of mlua must end only the script.
         let result = catch_unwind(AssertUnwindSafe(|| self.execute(script, [keys, args], host)));
         let result = match (std::mem::take(&mut *Run::of(&self.lua)).stop, result) {
             (Some(stop), _) => Err(stop),
