@@ -131,9 +131,20 @@ impl Key<'_> {
         let puts =
             self.operations().filter(|(_, it)| self.history.has_plain_values() && is_blind_put(self.history, it));
         let blind = puts.filter_map(|(_, it)| it.action.written());
-        match ambiguous_cover(&tasks) {
-            Some(write) => Verdict::Undecided(Undecided::CoversAmbiguous { write }),
-            None => self.decide(&MultiValue { blind: blind.collect() }, only_noticed(tasks), budget),
+        if let Some(write) = ambiguous_cover(&tasks) {
+            return Verdict::Undecided(Undecided::CoversAmbiguous { write });
+        }
+        let (specification, few) = (MultiValue { blind: blind.collect() }, only_noticed(tasks.clone()));
+        let is_final = specification.blind.is_empty() || few.len() == tasks.len();
+        let first = Budget { states: budget.states, keep_going: &mut *budget.keep_going };
+        let verdict = self.decide(&specification, few, first);
+        if is_final || !matches!(verdict, Verdict::Violation(_)) {
+            return verdict;
+        }
+        // A blind put that nobody has seen may still have replaced a value, before another put overwrote it.
+        match self.decide(&specification, tasks, budget) {
+            Verdict::Violation(_) => verdict,
+            other => other,
         }
     }
 

@@ -273,6 +273,20 @@ fn an_ended_budget_is_not_a_pass() {
     assert!(report.explain(&script.history).to_string().starts_with("undecided: "));
 }
 
+#[test]
+fn a_put_that_nobody_saw_explains_a_missing_value() {
+    let overall = |covered: &str| {
+        let mut script = Script::default();
+        script.cas(1, "", "v1", 0, 10);
+        script.write(2, "v2", 20, 30).at("one").covers(covered);
+        script.write(3, "v3", 40, 50).at("one").covers("");
+        script.read(1, "v3", 60, 70);
+        check_promises(&script.history, &Limits::default()).overall()
+    };
+    assert_eq!(overall("v1"), Overall::Linearizable, "v2 has replaced v1, and v3 overwrites v2");
+    assert_ne!(overall(""), Overall::Linearizable, "nothing has replaced v1");
+}
+
 /// The second put did not cover the first, so both must be there.
 #[test]
 fn a_lost_sibling() {
