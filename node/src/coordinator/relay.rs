@@ -7,6 +7,8 @@
 //! - *Upon equal mutations for several far replicas of one region*: send one to the first of them, the
 //!   [relay](crate::service::relay). A stalled replica gets its own. `Prepare` and `Learn` take the way of `Accept`, or
 //!   they would overtake it.
+//! - *Upon an offer of a write*: send it directly. A replica may store a relayed copy and refuse the direct one, and
+//!   the coordinator would conclude that the write is stored nowhere.
 //! - *Upon the relay's response*: deliver each reply that is from the known incarnation of its replica, unless the
 //!   layout has changed.
 //! - *Upon a missing reply, or a silent relay*: send the request directly.
@@ -18,7 +20,7 @@ use std::sync::Mutex;
 use futures::channel::mpsc;
 use futures::{StreamExt, stream};
 use quorate_protocol::machine::Input;
-use quorate_protocol::replica::{Refusal, ReplicaReply};
+use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Defect, Tick};
 use quorate_ring::NodeId;
 
@@ -53,7 +55,9 @@ pub(super) fn send(node: &Node<impl Env>, requests: impl IntoIterator<Item = Out
     let mut far: Vec<(Outgoing, Vec<NodeId>)> = Vec::new();
     for request in requests {
         let to = request.to;
-        if !node.is_far(to) || !request.call.request.is_mutation() || stalls::is_late(node, to, node.now()) {
+        let is_offer = matches!(request.call.request, ReplicaRequest::Offer { .. });
+        if is_offer || !node.is_far(to) || !request.call.request.is_mutation() || stalls::is_late(node, to, node.now())
+        {
             node.env.send(request);
             continue;
         }
