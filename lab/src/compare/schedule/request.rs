@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `kill`, `pause` | of some node, at times of the schedule's choice |
 //! | `kill:n2`, `pause:n2@5s-9s` | of this node; from 5 s to 9 s after the window's begin |
-//! | `partition:n1|n2+n3` | these sides; `+` stands within a side, since the comma ends a request |
+//! | `partition:n1\|n2+n3` | these sides; `+` stands within a side, since the comma ends a request |
 //! | `one-way:n1>n2` | what n1 sends to n2 is lost |
 //! | `slow:n3`, `slow:n3=200ms` | what n3 sends arrives 200 ms later, which is also the delay if none is named |
 //! | `skew:n2`, `skew:n2=-3s` | n2's clock is behind; 3 s ahead if nothing is named |
