@@ -65,6 +65,13 @@ impl Archive {
         Ok(Self::new(Arc::new(Place::open(place, may_make, note).await?), identities))
     }
 
+    /// Whether a name in a directory of backups is that of a manifest, a draft, or the directory of a backup's pages.
+    #[must_use]
+    pub fn has_entry(name: &str) -> bool {
+        let number = name.strip_suffix(".json").or(name.strip_suffix(".draft")).unwrap_or(name);
+        number.parse().is_ok_and(|it: u32| number == format!("{it:06}"))
+    }
+
     pub(crate) fn new(place: Arc<Place>, identities: Identities) -> Self {
         Self { place, identities: identities.into(), cache: Arc::default(), spool: None }
     }

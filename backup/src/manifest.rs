@@ -38,7 +38,7 @@ pub struct Manifest {
     pub epoch: RingEpoch,
     /// The partitioning of the keys, by which the records are sorted.
     pub partitions: Partitions,
-    /// The cluster's buckets.
+    /// The cluster's buckets, each with the copies that it wants.
     pub buckets: Vec<BucketProperties>,
     /// The copies by region and the scopes of those buckets.
     #[serde(default, skip_serializing_if = "Regions::is_empty")]

@@ -32,6 +32,7 @@ use crate::kv::{
     TtlCommand, TxnCommand, WatchCommand,
 };
 use crate::membership::bucket::BucketCommand;
+use crate::membership::init::InitCommand;
 use crate::membership::node::NodeCommand;
 use crate::membership::region::RegionCommand;
 use crate::membership::ring::RingCommand;
@@ -66,6 +67,7 @@ pub(crate) struct CommandLine {
 pub(crate) enum Command {
     Demo(Demo),
     Server(Server),
+    Init(InitCommand),
     Get(Get),
     Put(Put),
     Del(Del),

@@ -266,7 +266,7 @@ impl CliError {
         match self {
             Self::Arguments(refusal) => refusal.help(),
             Self::Connect { source: ConnectError::NoSeedAnswered { seeds }, .. } if seeds.iter().any(has_hung_up) => {
-                Some("a node hangs up while it waits to found or join a cluster; its log says for whom".to_owned())
+                Some("a node hangs up while it waits to join, or for `quorate init`; its log says which".to_owned())
             }
             Self::Connect { source: ConnectError::NoSeedAnswered { .. }, .. } => Some(
                 "is a cluster running? `quorate demo` or `quorate server` starts one; --cluster or QUORATE_CLUSTER \

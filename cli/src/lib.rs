@@ -33,7 +33,7 @@ use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
 
 use self::args::{completions, help};
-use self::membership::{bucket, node, region, ring, status, upgrade};
+use self::membership::{bucket, init, node, region, ring, status, upgrade};
 use self::server::config;
 
 mod activity;
@@ -52,6 +52,7 @@ mod import;
 mod kv;
 mod membership;
 mod output;
+mod private;
 mod process;
 mod repair;
 mod server;
@@ -116,6 +117,7 @@ fn run(command: Command, globals: &Globals) -> Result<ExitCode, CliError> {
         Command::Load(command) => with_runtime(bulk::load::run(command, globals)),
         Command::Dump(command) => with_runtime(bulk::dump::run(command, globals)),
         Command::Import(command) => with_runtime(import::run(command, globals)),
+        Command::Init(command) => with_runtime(init::run(&command, globals)),
         Command::Status(command) => with_runtime(status::run(&command, globals)),
         Command::Sync(_) => with_runtime(repair::run(repair::Job::Sync, globals)),
         Command::Scrub(_) => with_runtime(repair::run(repair::Job::Scrub, globals)),

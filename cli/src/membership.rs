@@ -1,6 +1,7 @@
-//! Membership commands: nodes, regions, buckets, the ring, status and upgrades.
+//! Membership commands: founding, nodes, regions, buckets, the ring, status and upgrades.
 
 pub(crate) mod bucket;
+pub(crate) mod init;
 pub(crate) mod layout;
 pub(crate) mod node;
 pub(crate) mod region;

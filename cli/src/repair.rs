@@ -28,9 +28,6 @@ const POLL_EVERY: Duration = Duration::from_millis(200);
 ///
 /// Nodes regularly compare their Merkle trees, and pull what they lack. This command starts that now, and reports when
 /// each node is done. A node that is down does it when it is back. Stop the command whenever you like: the nodes go on.
-///
-/// A node that has just started may hold the last linearizable writes without knowing that they are decided. It finds
-/// out by itself; until then reads below quorum there do not show them.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SyncCommand {}
 

@@ -25,7 +25,7 @@ use std::process;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_config::{Config, LogFormat, Origin, Warning};
+use quorate_config::{Config, LogFormat, Warning};
 use quorate_rpc::admin::Faults;
 use quorate_server::log;
 use quorate_server::store::{Init, Store};
@@ -40,10 +40,10 @@ use tracing::{info, warn};
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::membership::node;
-use crate::output;
 use crate::server::logging::SetFilter;
 use crate::server::planted::Planted;
 use crate::server::settings::Settings;
+use crate::{output, private};
 
 /// A start that has not failed after this time has its addresses and certificates.
 const STARTED_AFTER: Duration = Duration::from_secs(1);
@@ -61,8 +61,8 @@ pub(crate) struct Server {
     settings: Settings,
 
     /// Use the same command for the first start and all later ones. If the data directory is empty, ask the other
-    /// nodes of the configuration: found the cluster if none of them has one, join it, or be rebuilt under this name.
-    /// Beside --init it has no effect.
+    /// nodes of the configuration: join their cluster, or be rebuilt under this name. If none of them has a cluster,
+    /// wait for `quorate init`. Beside --init it has no effect.
     #[arg(long)]
     auto: bool,
 
@@ -137,11 +137,6 @@ enum SetUpError {
          tls.directory, or listen on loopback, or accept that with --insecure; node.metrics_address never has TLS"
     )]
     Insecure { addresses: String },
-    #[error(
-        "the data directory is empty, and the configuration lists no other node to ask whether a cluster runs: list \
-         one or give --join; to found a new, empty cluster of this node alone, set cluster.replicas = 1"
-    )]
-    NobodyToAsk,
     #[error("cannot listen for signals")]
     Signals { source: io::Error },
 }
@@ -165,9 +160,6 @@ pub(crate) fn run(command: &Server) -> Result<Exit, CliError> {
 fn check_and_serve(config: Config, command: &Server, set_filter: SetFilter) -> Result<(), CliError> {
     check_exposure(&config, command.insecure)?;
     let is_founding = (command.init || command.bootstraps(&config)) && command.seed(&config).is_none();
-    if is_founding && lists_nobody_to_ask(&config) && !command.init && !command.is_standalone() {
-        return Err(CliError::usage(SetUpError::NobodyToAsk));
-    }
     let matters = |warning: &Warning| match warning {
         Warning::NoSecret => !command.is_standalone() || command.insecure,
         _ => is_founding || !warning.is_of_founding(),
@@ -180,17 +172,16 @@ fn check_and_serve(config: Config, command: &Server, set_filter: SetFilter) -> R
     if let Some(slowness) = crate::binary::slowness() {
         warn!("{slowness}");
     }
+    let is_of_node = |name: &str| ["db", "identity", "lock"].contains(&name.split('.').next().unwrap_or(name));
+    if let Err(warning) = private::close(&config.node.data_dir, is_of_node) {
+        warn!(%warning, "data directory");
+    }
     let mut builder = runtime::Builder::new_multi_thread();
     if let Some(threads) = config.node.worker_threads {
         builder.worker_threads(threads);
     }
     let runtime = builder.enable_all().build().map_err(|source| CliError::failure(SetUpError::Runtime { source }))?;
     runtime.block_on(serve(config, command, set_filter))
-}
-
-/// Whether the configuration lists this node alone, and does not say that a cluster of one is meant.
-fn lists_nobody_to_ask(config: &Config) -> bool {
-    config.cluster.nodes.len() == 1 && config.origin("cluster.replicas").is_none_or(|it| *it == Origin::Default)
 }
 
 /// Lists the addresses beyond loopback on which the node would listen without TLS, if there are any.
@@ -252,18 +243,9 @@ async fn serve(config: Config, command: &Server, set_filter: SetFilter) -> Resul
     let listeners = quorate_gateway::Listeners::bind(&config, &quorate_rpc::net::Tcp).await.inspect_err(advise)?;
     let doors = listeners.addresses();
     let auto = command.bootstraps(&config);
-    let may_found_again =
-        command.is_auto() && join.is_none() && !command.is_standalone() && !lists_nobody_to_ask(&config);
-    let options = quorate_server::ServeOptions {
-        init,
-        auto,
-        may_found_again,
-        join,
-        enable_faults,
-        initial_faults,
-        defect,
-        doors,
-    };
+    let founds = command.is_standalone();
+    let options =
+        quorate_server::ServeOptions { init, auto, founds, join, enable_faults, initial_faults, defect, doors };
     let mut shutdown = pin!(shutdown(command.exit_with_stdin).map_err(no_signals)?);
     let start = quorate_server::start(quorate_server::Surroundings::default(), config.clone(), options);
     let node = tokio::select! {

@@ -2,9 +2,11 @@
 //!
 //! **Promise.** The archive holds no secret, no key and no value.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use flate2::Compression;
@@ -13,22 +15,30 @@ use futures::future::{join_all, join3};
 use quorate_client::Client;
 use quorate_ring::NodeId;
 use quorate_rpc::activity::{Activity, SlowRequest};
+use quorate_rpc::hello::waiting::{Answer, Request};
+use quorate_rpc::kv::Diagnostics;
+use quorate_rpc::net::Network;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
-use crate::args::globals::{Globals, Output, operator};
+use crate::args::globals::{Globals, Output, network, operator};
 use crate::error::CliError;
 use crate::error::exit::Exit;
-use crate::membership::{layout, status};
+use crate::membership::{init, layout, status};
 use crate::output;
 
 /// The directory that the archive unpacks to.
 const DIRECTORY: &str = "quorate-support";
 
+/// How long a node that waits with an empty data directory may take to answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
 /// Collect an archive for a bug report.
 ///
 /// The archive has the status of the cluster, its members and buckets, and each node's settings, metrics, slow requests
 /// and recent log lines. It holds no secret, no key and no value. It does hold addresses, paths, and the names of
-/// nodes, buckets and users.
+/// nodes, buckets and users. A node that waits with an empty data directory gives its settings and its log, if it is a
+/// member or is named in --cluster.
 ///
 /// A node that does not answer is named in the archive and on stderr; the exit code is 0 all the same. With users, the
 /// command needs the right admin:*.
@@ -61,11 +71,40 @@ pub(crate) async fn run(command: &SupportCommand, globals: &Globals) -> Result<E
     if path.exists() {
         return Err(CliError::usage(SupportError::Exists(path.clone())));
     }
+    let network = network(globals)?;
+    let mut addresses = BTreeSet::from_iter(globals.cluster.iter().cloned());
+    let collected = of_cluster(globals, &mut addresses).await;
+    let mut parts = join_all(addresses.iter().map(|address| of_waiting(&network, address))).await.concat();
+    // One node may have several addresses.
+    parts.sort();
+    parts.dedup_by(|(one, _), (other, _)| one == other);
+    match collected {
+        Ok(of_cluster) => parts.extend(of_cluster),
+        Err(error) if parts.iter().all(|(_, part)| part.is_err()) => return Err(error),
+        Err(error) => parts.push(("status.json".into(), Err(error.to_string()))),
+    }
+    let missing = Vec::from_iter(parts.iter().filter_map(|(name, it)| Some(format!("{name}: {}", it.as_ref().err()?))));
+    if !missing.is_empty() {
+        parts.push(("missing.txt".into(), Ok(missing.join("\n") + "\n")));
+    }
+    write(path, &parts).map_err(|error| CliError::usage(SupportError::Unwritten(path.clone(), error)))?;
+    if globals.output == Output::Json {
+        output::print_json(&json!({ "outcome": "ok", "file": path.to_string_lossy(), "missing": missing }))?;
+    } else {
+        missing.iter().for_each(|line| output::note(format_args!("warning: the archive lacks {line}")));
+        output::print(format_args!("wrote {}. It holds no secret, key or value", path.display()))?;
+    }
+    Ok(Exit::Ok)
+}
+
+/// Returns the files of the cluster and its members, and adds the members to `addresses`.
+async fn of_cluster(globals: &Globals, addresses: &mut BTreeSet<String>) -> Result<Vec<Part>, CliError> {
     let client = operator(globals).await?;
     let (_, layout) = layout::newest(&client).await?;
     if layout.access().users.is_empty() {
         return Err(CliError::new(Exit::Denied, SupportError::NoAdmin));
     }
+    addresses.extend(layout.members().values().map(|site| site.address.clone()));
     let mut status = status::as_json(&client).await?;
     without_damaged_keys(&mut status);
     let cluster = json!({
@@ -79,18 +118,19 @@ pub(crate) async fn run(command: &SupportCommand, globals: &Globals) -> Result<E
         ("cluster.json".into(), Ok(format!("{cluster:#}\n"))),
     ];
     parts.extend(join_all(layout.members().keys().map(|node| of_node(&client, *node))).await.concat());
-    let missing = Vec::from_iter(parts.iter().filter_map(|(name, it)| Some(format!("{name}: {}", it.as_ref().err()?))));
-    if !missing.is_empty() {
-        parts.push(("missing.txt".into(), Ok(missing.join("\n") + "\n")));
+    Ok(parts)
+}
+
+/// Returns the files of the node at an address, if that node waits with an empty data directory.
+async fn of_waiting(network: &Arc<dyn Network>, address: &str) -> Vec<Part> {
+    let Ok(Some(node)) = init::greet(network, address).await else { return Vec::new() };
+    match timeout(ANSWER_WITHIN, node.ask(Request::Diagnostics, None)).await {
+        Ok(Ok(Answer::Diagnostics(node, Diagnostics { settings, log, .. }))) => {
+            vec![(format!("{node}/settings.toml"), Ok(settings)), (format!("{node}/log.txt"), Ok(log.concat()))]
+        }
+        Ok(Ok(Answer::Denied(why))) => vec![(address.to_owned(), Err(why))],
+        _ => vec![(address.to_owned(), Err("the node waits with an empty data directory, and did not answer".into()))],
     }
-    write(path, &parts).map_err(|error| CliError::usage(SupportError::Unwritten(path.clone(), error)))?;
-    if globals.output == Output::Json {
-        output::print_json(&json!({ "outcome": "ok", "file": path.to_string_lossy(), "missing": missing }))?;
-    } else {
-        missing.iter().for_each(|line| output::note(format_args!("warning: the archive lacks {line}")));
-        output::print(format_args!("wrote {}. It holds no secret, key or value", path.display()))?;
-    }
-    Ok(Exit::Ok)
 }
 
 async fn of_node(client: &Client, node: NodeId) -> Vec<Part> {

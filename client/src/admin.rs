@@ -6,7 +6,7 @@
 //! **Rights.** The client sends the same requests as `quorate bucket`, over the same kind of connection. So the node
 //! checks the right `admin:BUCKET` or the cluster's secret, and writes the audit log, as it does for the command line.
 //!
-//! **Rules.** A request takes one or two layout changes: first the bucket, then its feed.
+//! **Rules.** A request takes up to three layout changes: the bucket, its wanted copies, and its feed.
 //! - *For each change*: read the newest layout, work out the change from that layout, and send it with the layout's
 //!   epoch. A node refuses a change for another epoch, so a late copy of a request does nothing.
 //! - *Upon a concurrent change, or silence*: begin that change again, until the deadline.
@@ -126,6 +126,12 @@ impl IntoFuture for CreateBucket {
         async move {
             let mut operator = Operator::begin(&request)?;
             let before = operator.change(|layout, name| wanted.creation(layout, name)).await?;
+            // A bucket with as many copies as `default` has inherited the wanted copies of that one.
+            let bucket = operator.name.clone();
+            let named = wanted.replicas.map(|copies| LayoutChange::WantCopies { bucket, copies });
+            if let Some(named) = named.filter(|it| before.changed(it).as_ref() != Ok(&before)) {
+                operator.change(|_, _| Ok(named.clone())).await?;
+            }
             if let Some(keep) = wanted.feed.filter(|_| before.feed(operator.name.id()).is_none()) {
                 let feed = |layout: &Layout, name: &BucketName| {
                     wanted.check_feed(layout, name)?;

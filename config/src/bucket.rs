@@ -3,7 +3,10 @@
 //! There is always a bucket `default`; declaring it changes its properties. A bucket's id is a hash of its name, so two
 //! declared names that hash to the same id are refused.
 
+use std::collections::BTreeMap;
+
 use quorate_protocol::api::bucket::{BucketName, BucketProperties, InvalidBucket};
+use quorate_protocol::membership::layout::COPIES_DEFAULT;
 use quorate_protocol::membership::layout::{BucketSpec, Regions};
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{BucketId, ScopedLevel, limits};
@@ -16,12 +19,12 @@ use crate::reader::{Decoder, Subtable};
 use crate::replicas;
 
 /// Reads the declared buckets, adds the bucket `default` if it is not declared, and puts `default` first. The buckets'
-/// copies and scopes go into `regions`, which has the nodes.
+/// copies and scopes go into `regions`, which has the nodes. The copies that the buckets want go into `wanted`.
 pub(crate) fn read_all(
     decoder: &mut Decoder,
     mut subtables: Vec<Subtable>,
     cluster: &Cluster,
-    regions: &mut Regions,
+    (regions, wanted): (&mut Regions, &mut BTreeMap<BucketId, u8>),
 ) -> Vec<BucketProperties> {
     if !subtables.iter().any(|subtable| names_default(&subtable.table)) {
         subtables.push(undeclared_default()); // last, so that the others keep their index in errors
@@ -32,6 +35,9 @@ pub(crate) fn read_all(
         replicas::check(decoder, &path(index, "replicas"), bucket.copies.as_ref(), &regions.nodes);
         check_name(&bucket.properties, decoder, index, &buckets);
         regions.set(&bucket);
+        let is_named =
+            [&path(index, "replicas"), "cluster.replicas"].iter().any(|it| decoder.origin(it) != Origin::Default);
+        wanted.insert(bucket.properties.id, if is_named { bucket.properties.replicas } else { COPIES_DEFAULT });
         buckets.push(bucket.properties);
     }
     buckets.sort_by_key(|bucket| bucket.id != BucketId(0));

@@ -58,7 +58,6 @@ pub struct ClusterNode {
 impl Cluster {
     const EPOCH: u16 = 1;
     const PARTITIONS: u16 = 256;
-    const REPLICAS: u8 = 3;
 
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
         let origin = subtable.origin.clone();
@@ -68,7 +67,8 @@ impl Cluster {
         let epoch = table.key("epoch").within(1, u16::MAX).or(Self::EPOCH);
         let partitions = table.key("partitions").within(1, SLOTS).or(Self::PARTITIONS);
         let nodes = table.subtables("node");
-        let possible = u8::try_from(nodes.len()).unwrap_or(u8::MAX).clamp(1, Self::REPLICAS);
+        let possible =
+            u8::try_from(nodes.len()).unwrap_or(u8::MAX).clamp(1, quorate_protocol::membership::layout::COPIES_DEFAULT);
         let (replicas, copies) = replicas::read(&mut table, (possible, None));
         table.finish();
         if secret.as_ref().is_some_and(Secret::is_trivial) {

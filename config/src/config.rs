@@ -1,9 +1,9 @@
 //! The configuration as a whole: read, checked, queried, shown.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_protocol::BucketProperties;
 use quorate_protocol::membership::layout::{Layout, Regions};
+use quorate_protocol::{BucketId, BucketProperties};
 use quorate_ring::{Member, RingEpoch, RingSpec};
 
 use crate::address::Address;
@@ -55,6 +55,8 @@ pub struct Config {
     pub buckets: Vec<BucketProperties>,
     /// The regions of nodes and buckets, with which a cluster is founded.
     pub regions: Regions,
+    /// The copies that each bucket is to have when the cluster has the nodes for them.
+    pub wanted_copies: BTreeMap<BucketId, u8>,
     effective: Vec<EffectiveTable>,
 }
 
@@ -92,6 +94,7 @@ impl Config {
         let nodes = nodes.filter_map(|(id, region)| Some((id, region?))).collect();
         replicas::check(decoder_ref, "cluster.replicas", cluster.copies.as_ref(), &nodes);
         let mut regions = Regions { nodes, ..Regions::default() };
+        let mut wanted_copies = BTreeMap::new();
         let config = Self {
             node,
             tls: Tls::read(decoder_ref, tls),
@@ -104,8 +107,9 @@ impl Config {
             log: Log::read(decoder_ref, log),
             monitor: Monitor::read(decoder_ref, monitor),
             trace: Trace::read(decoder_ref, trace),
-            buckets: bucket::read_all(decoder_ref, buckets, &cluster, &mut regions),
+            buckets: bucket::read_all(decoder_ref, buckets, &cluster, (&mut regions, &mut wanted_copies)),
             regions,
+            wanted_copies,
             cluster,
             effective: Vec::new(),
         };

@@ -159,6 +159,8 @@ pub trait Disk {
 
     /// The free space, and how often the disk was damaged.
     fn state(&self) -> DiskState;
+    /// Returns the last [`Write::Absences`] that is durable, or none if it cannot be read.
+    fn absences(&self) -> Vec<(NodeId, u64)>;
 
     /// How much the data directory holds, as of the last sync.
     fn position(&self) -> Position;
@@ -274,6 +276,8 @@ pub enum Write<'a> {
     Traces(&'a LogWrite),
     /// The progress of the scrub.
     Scrub(ScrubCursor),
+    /// The peers that are missed, each with the microseconds of its absence.
+    Absences(&'a [(NodeId, u64)]),
     /// How far a new replica has copied a part.
     Copy(StoredPart, &'a CopyCursor),
     /// Pages of a key, without its record. A nearly full disk accepts no new pages.

@@ -308,7 +308,9 @@ defects! {
     OneViewDrains "one-view-drains"
         "The cluster drains a member that one node has not reached for `heal_after`."
     ManyDownDrained "many-down-drained"
-        "The cluster drains a member although many members are down."
+        "The cluster drains a member after the usual time, although many members are down."
+    CrashLoopUnnoticed "crash-loop-unnoticed"
+        "Each start of a member sets its time of absence back, so a member that keeps crashing is never replaced."
     ReturnUndoesDrain "return-undoes-drain"
         "The cluster gives its share back to a member that an operator has drained."
     // Availability.

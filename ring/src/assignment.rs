@@ -34,6 +34,8 @@ pub(crate) struct Assignment<'a> {
     ring: &'a TokenRing,
     zones: &'a Zones,
     replicas: usize,
+    /// The most copies of a partition that one zone may take.
+    most_in_zone: usize,
     /// The most copies that each member may take.
     capacities: Vec<usize>,
     /// Copies that each member has taken.
@@ -54,17 +56,22 @@ enum Reached {
 impl<'a> Assignment<'a> {
     /// Finds `replicas` homes for every partition. There are at least as many members.
     pub(crate) fn compute(ring: &'a TokenRing, zones: &'a Zones, replicas: usize) -> Self {
-        let mut assignment = Assignment {
-            ring,
-            zones,
-            replicas,
-            capacities: zones.capacities(ring.partitions(), replicas),
-            loads: vec![0; ring.members()],
-            homes: vec![Vec::with_capacity(replicas); ring.partitions()],
-        };
+        let mut assignment = Self::empty(ring, zones, replicas);
         assignment.sweep();
         assignment.repair();
         assignment
+    }
+
+    fn empty(ring: &'a TokenRing, zones: &'a Zones, replicas: usize) -> Self {
+        Assignment {
+            ring,
+            zones,
+            replicas,
+            most_in_zone: zones.most_in_one(replicas),
+            capacities: zones.capacities(ring.partitions(), replicas),
+            loads: vec![0; ring.members()],
+            homes: vec![Vec::with_capacity(replicas); ring.partitions()],
+        }
     }
 
     /// Copies that each member has taken.
@@ -150,17 +157,21 @@ impl<'a> Assignment<'a> {
     /// Whether the homes of a partition with one more member can be completed.
     fn can_take(&self, partition: usize, member: usize) -> bool {
         let homes = &self.homes[partition];
-        homes.len() < self.replicas && self.can_be_completed(homes.iter().copied().chain([member]))
+        homes.len() < self.replicas && self.can_be_completed(homes.iter().copied(), member)
     }
 
     /// Whether the replicas of a partition can still be completed after the partition goes from one member to another.
     fn can_hand(&self, partition: usize, from: usize, to: usize) -> bool {
         let stay = self.homes[partition].iter().copied().filter(move |&home| home != from);
-        self.can_be_completed(stay.chain([to]))
+        self.can_be_completed(stay, to)
     }
 
-    /// Whether enough places are left to reach every zone that is still wanted.
-    fn can_be_completed(&self, homes: impl Iterator<Item = usize> + Clone) -> bool {
+    /// Whether the zone of an `added` member has room, and enough places are left to reach every zone that is wanted.
+    fn can_be_completed(&self, others: impl Iterator<Item = usize> + Clone, added: usize) -> bool {
+        if self.zones.beside(added, others.clone()) >= self.most_in_zone {
+            return false;
+        }
+        let homes = others.chain([added]);
         let zones_wanted = self.zones.spread(self.replicas) - self.zones.distinct(homes.clone());
         homes.count() + zones_wanted <= self.replicas
     }
@@ -181,6 +192,10 @@ mod tests {
 
     /// A ring of nodes with these ids and, by number, zones; zone 0 is none.
     fn case(partitions: u16, ids_and_zones: &[(u64, u8)]) -> Case {
+        evened_case(partitions, ids_and_zones, false)
+    }
+
+    fn evened_case(partitions: u16, ids_and_zones: &[(u64, u8)], is_even: bool) -> Case {
         let zone = |zone: u8| (zone > 0).then(|| Zone::new(format!("z{zone}")).expect("short"));
         let mut members: Vec<Member> = ids_and_zones
             .iter()
@@ -190,7 +205,7 @@ mod tests {
         members.dedup_by_key(|member| member.id);
         let nodes: Vec<NodeId> = members.iter().map(|member| member.id).collect();
         let ring = TokenRing::new(&nodes, Partitions::new(partitions).expect("a power of two"));
-        Case { ring, zones: Zones::new(&members, crate::Headroom::default()) }
+        Case { ring, zones: Zones::new(&members, crate::Headroom::default().evened(is_even)) }
     }
 
     fn check(assignment: &Assignment<'_>) {
@@ -199,6 +214,8 @@ mod tests {
             assert_eq!(homes.len(), assignment.replicas);
             assert!(homes.iter().enumerate().all(|(at, home)| !homes[..at].contains(home)), "distinct: {homes:?}");
             assert_eq!(assignment.zones.distinct(homes.iter().copied()), assignment.zones.spread(assignment.replicas));
+            let beside = |home: &usize| assignment.zones.beside(*home, homes.iter().copied());
+            assert!(homes.iter().all(|home| beside(home) <= assignment.most_in_zone), "in one zone: {homes:?}");
             homes.iter().for_each(|&home| counted[home] += 1);
         }
         assert_eq!(counted, assignment.loads);
@@ -207,14 +224,7 @@ mod tests {
 
     /// Runs the sweep alone, for tests that distinguish the sweep from the repair.
     fn swept(case: &Case, replicas: usize) -> Assignment<'_> {
-        let mut assignment = Assignment {
-            ring: &case.ring,
-            zones: &case.zones,
-            replicas,
-            capacities: case.zones.capacities(case.ring.partitions(), replicas),
-            loads: vec![0; case.ring.members()],
-            homes: vec![Vec::new(); case.ring.partitions()],
-        };
+        let mut assignment = Assignment::empty(&case.ring, &case.zones, replicas);
         assignment.sweep();
         assignment
     }
@@ -301,11 +311,12 @@ mod tests {
         #[test]
         fn every_partition_is_complete_and_every_member_within_capacity(
             partition_bits in 0u32..9,
-            members in proptest::collection::btree_map(any::<u64>(), 0u8..5, 1..14),
+            members in proptest::collection::btree_map(any::<u64>(), 0u8..5, 1..24),
             replicas in 1usize..=7,
+            is_even: bool,
         ) {
             let members: Vec<(u64, u8)> = members.into_iter().collect();
-            let case = case(1 << partition_bits, &members);
+            let case = evened_case(1 << partition_bits, &members, is_even);
             check(&Assignment::compute(&case.ring, &case.zones, replicas.min(members.len())));
         }
     }

@@ -13,12 +13,17 @@
 //! - The nodes of a zone divide its share in the same way: each takes at most one copy of a partition.
 //! - A node's capacity is ceil(1.1 x its share + its slack). The factor is that of the ring's [`Headroom`].
 //!
+//! An [even](Headroom::is_even) ring has two more rules:
+//! - No zone takes more copies of a partition than the fullest zone must. Five copies in three zones lie 2+2+1.
+//! - Beyond 50 nodes, a node holds at most 1.15 times its share, or its share rounded up if that is more.
+//!
 //! **Invariant.** If every node takes its share, fractions of copies keep all capacities and the zone rule; then, by
 //! the integrality theorem for network flows, whole copies can keep them too.
 //!
 //! Sources: Mirrokni, Thorup, Zadimoghaddam 2018 (consistent hashing with bounded loads).
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
@@ -29,11 +34,24 @@ use crate::node::{Member, Weight, Zone};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Headroom {
-    permille: u8,
+    /// The thousandths, plus [`EVEN`] in an even ring.
+    code: u8,
     /// Whether members get no slack. This flag is never stored or sent, so a ring that was decoded has slack.
     #[serde(skip)]
     is_without_slack: bool,
 }
+
+/// What the code of an even ring's headroom has more. Every release can decode such a ring.
+const EVEN: u8 = 101;
+
+/// The least and the most headroom, in thousandths.
+const PERMILLE: RangeInclusive<u8> = 50..=150;
+
+/// Up to this many members, each has so many copies that it needs no slack.
+const FEW_MEMBERS: usize = 16;
+
+/// Up to this many members, an even ring keeps its slack, without which a join can move over 1.5 times the ideal.
+const MANY_MEMBERS: usize = 50;
 
 impl Default for Headroom {
     fn default() -> Self {
@@ -43,18 +61,38 @@ impl Default for Headroom {
 
 impl Headroom {
     /// The usual one, without the slack that members have beyond 16. Data directories of format 1 were placed so.
-    pub const WITHOUT_SLACK: Self = Self { permille: 100, is_without_slack: true };
+    pub const WITHOUT_SLACK: Self = Self { code: 100, is_without_slack: true };
 
     fn of(permille: u8) -> Self {
-        Self { permille, is_without_slack: false }
+        Self { code: permille, is_without_slack: false }
     }
 
-    /// Returns all headrooms that are used: the usual one, then whole percents by their distance from the usual one,
-    /// then the values in between.
-    pub(crate) fn all() -> impl Iterator<Item = Self> {
-        let mut all: Vec<u8> = (50..=150).collect();
+    /// Whether the ring spreads copies evenly over zones and nodes. Rings of 0.1.3 and before do not.
+    pub fn is_even(self) -> bool {
+        self.code > *PERMILLE.end()
+    }
+
+    /// Returns the same headroom for a ring that is even, or is not.
+    #[must_use]
+    pub fn evened(self, is_even: bool) -> Self {
+        Self { code: self.permille().saturating_add(if is_even { EVEN } else { 0 }), ..self }
+    }
+
+    /// Returns the usual headroom for a ring of the same kind.
+    pub(crate) fn usual(self) -> Self {
+        Self::default().evened(self.is_even())
+    }
+
+    fn permille(self) -> u8 {
+        if self.is_even() { self.code - EVEN } else { self.code }
+    }
+
+    /// Returns all headrooms for a ring of the same kind: the usual one, then whole percents by their distance from the
+    /// usual one, then the values in between.
+    pub(crate) fn alternatives(self) -> impl Iterator<Item = Self> {
+        let mut all: Vec<u8> = PERMILLE.collect();
         all.sort_by_key(|headroom| (headroom % 10 != 0, headroom.abs_diff(100)));
-        all.into_iter().map(Self::of)
+        all.into_iter().map(move |permille| Self::of(permille).evened(self.is_even()))
     }
 }
 
@@ -66,7 +104,7 @@ const SLACK_PARTS: u64 = 1 << 10;
 /// once.
 fn slack(member: &Member, members: usize) -> u64 {
     let own = member.id.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - SLACK_PARTS.ilog2());
-    (SLACK_PARTS + own) * members.saturating_sub(16).min(24) as u64 / 24
+    (SLACK_PARTS + own) * members.saturating_sub(FEW_MEMBERS).min(24) as u64 / 24
 }
 
 /// The zones of a membership, numbered.
@@ -129,6 +167,17 @@ impl Zones {
         replicas.min(self.sizes.len())
     }
 
+    /// Returns the most copies of a partition that one zone may take.
+    pub(crate) fn most_in_one(&self, replicas: usize) -> usize {
+        let suffices = |most: &usize| self.sizes.iter().map(|size| size.min(most)).sum::<usize>() >= replicas;
+        (1..replicas).find(suffices).filter(|_| self.headroom.is_even()).unwrap_or(usize::MAX)
+    }
+
+    /// How many of these members are in the zone of `member`.
+    pub(crate) fn beside(&self, member: usize, members: impl Iterator<Item = usize>) -> usize {
+        members.filter(|other| self.of[*other] == self.of[member]).count()
+    }
+
     /// How many different zones these members are in.
     pub(crate) fn distinct(&self, members: impl Iterator<Item = usize> + Clone) -> usize {
         let seen_before =
@@ -149,25 +198,34 @@ impl Zones {
             self.of.iter().enumerate().for_each(|(member, &zone)| members[zone].push(member));
             members
         };
-        let zones_suffice = self.sizes.len() >= replicas;
+        let (zones_suffice, most_in_one) = (self.sizes.len() >= replicas, self.most_in_one(replicas));
         let zone = |members: &Vec<usize>| Taker {
             weight: members.iter().copied().map(weight).sum(),
             least: u64::from(!zones_suffice),
-            most: if zones_suffice { 1 } else { members.len() as u64 },
+            most: if zones_suffice { 1 } else { members.len().min(most_in_one) as u64 },
         };
         let shares = divide(Share { copies: replicas as u64, of: 1 }, members.iter().map(zone).collect());
-        let permille = 1_000 + u64::from(self.headroom.permille);
         let mut capacities = vec![0; self.of.len()];
         for (members, share) in members.iter().zip(shares) {
             let takers = members.iter().map(|&member| Taker { weight: weight(member), least: 0, most: 1 });
-            for (&member, Share { copies, of }) in members.iter().zip(divide(share, takers.collect())) {
-                let parts = u128::from(permille * partitions as u64) * u128::from(copies) * u128::from(SLACK_PARTS);
-                let parts = parts.div_ceil(1_000 * u128::from(of)) + u128::from(self.slacks[member]);
-                let capacity = parts.div_ceil(SLACK_PARTS.into());
-                capacities[member] = usize::try_from(capacity).expect("little more than there are partitions");
+            for (&member, share) in members.iter().zip(divide(share, takers.collect())) {
+                capacities[member] = self.capacity(member, share, partitions);
             }
         }
         capacities
+    }
+
+    fn capacity(&self, member: usize, Share { copies, of }: Share, partitions: usize) -> usize {
+        let whole = u128::from(SLACK_PARTS);
+        let parts = |permille: u8| {
+            let parts = (1_000 + u128::from(permille)) * partitions as u128 * u128::from(copies) * whole;
+            parts.div_ceil(1_000 * u128::from(of))
+        };
+        let mut capacity = (parts(self.headroom.permille()) + u128::from(self.slacks[member])).div_ceil(whole);
+        if self.headroom.is_even() && self.of.len() > MANY_MEMBERS {
+            capacity = capacity.min(parts(*PERMILLE.end()) / whole).max(parts(0).div_ceil(whole));
+        }
+        usize::try_from(capacity).expect("little more than there are partitions")
     }
 }
 

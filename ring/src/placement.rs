@@ -133,7 +133,8 @@ impl PlacementTable {
         let members = checked_members(spec, replicas).ok()?;
         let of_region = |(region, count)| {
             let own = members.iter().filter(|member| regions.get(&member.id) == Some(&region));
-            Self::compute(&RingSpec::new(epoch, partitions, own.cloned().collect()), count).ok()
+            let (members, headroom) = (own.cloned().collect(), spec.headroom.usual());
+            Self::compute(&RingSpec { epoch, partitions, members, headroom }, count).ok()
         };
         let tables: Vec<Self> = copies.iter().map(of_region).collect::<Option<_>>()?;
         let nodes = || members.iter().map(|member| member.id);

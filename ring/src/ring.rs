@@ -75,7 +75,8 @@ impl RingSpec {
         };
         // Each try computes a table. A large ring gets the whole percents only.
         let is_large = self.members.len() * usize::from(self.partitions.count()) > 1 << 16;
-        Headroom::all().take(if is_large { 11 } else { usize::MAX }).find(moves_little).unwrap_or_default()
+        let mut tried = before.headroom.alternatives().take(if is_large { 11 } else { usize::MAX });
+        tried.find(moves_little).unwrap_or(before.headroom.usual())
     }
 }
 
@@ -145,6 +146,12 @@ impl Ring {
     /// Whether a node is a member.
     pub fn contains(&self, node: NodeId) -> bool {
         self.members().binary_search_by_key(&node, |member| member.id).is_ok()
+    }
+
+    /// Whether a majority of these members is left after the loss of any one zone that they name.
+    pub fn survives_zone(&self, homes: &PreferenceList) -> bool {
+        let zones = || self.members().iter().filter(|it| homes.contains(it.id)).filter_map(|it| it.zone.as_ref());
+        zones().all(|zone| 2 * zones().filter(|other| *other == zone).count() < homes.len())
     }
 
     /// The table for a replica count; none if the ring was not made for it.

@@ -64,6 +64,24 @@ fn six_nodes_in_three_unequal_zones() {
     check(members.map(|(zone, id)| member_in(zone, id)).to_vec(), include_str!("golden/6-nodes-3-zones.txt"));
 }
 
+/// Even rings differ from the others only where a zone could take too many copies, and beyond 50 nodes.
+#[test]
+fn even_rings() {
+    let fingerprints = |members: Vec<Member>, replicas| {
+        let spec = RingSpec::new(RingEpoch(1), Partitions::default(), members);
+        [false, true].map(|is_even| {
+            let spec = RingSpec { headroom: spec.headroom.evened(is_even), ..spec.clone() };
+            PlacementTable::compute(&spec, replicas).expect("enough members").fingerprint()
+        })
+    };
+    let zoned = |nodes: u64| (1..=nodes).map(|id| member_in(["a", "b", "c"][id as usize % 3], id)).collect();
+    for [before, even] in [fingerprints((1..=50).map(member).collect(), 3), fingerprints(zoned(9), 3)] {
+        assert_eq!(before, even);
+    }
+    let differing = [fingerprints((1..=100).map(member).collect(), 3), fingerprints(zoned(9), 5)];
+    assert_eq!(differing.map(|[_, even]| format!("{even:016x}")), ["GOLD1", "GOLD2"]);
+}
+
 /// The release of format 1 computed the fingerprints. A line has the zone of each member from n1 on (a dot is none),
 /// partitions, replicas, and the fingerprint of all lists and walks.
 #[test]

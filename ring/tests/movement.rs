@@ -104,7 +104,18 @@ impl Movement {
 fn spec(ids: &[u64], partitions: u16, zones: u64) -> RingSpec {
     let zone = |id: u64| id.checked_rem(zones).map(|zone| format!("z{zone}").parse().expect("a name"));
     let members = ids.iter().map(|&id| Member { zone: zone(id), ..Member::new(NodeId(id)) }).collect();
-    RingSpec::new(RingEpoch(1), Partitions::new(partitions).expect("a power of two"), members)
+    let spec = RingSpec::new(RingEpoch(1), Partitions::new(partitions).expect("a power of two"), members);
+    RingSpec { headroom: spec.headroom.evened(true), ..spec }
+}
+
+#[test]
+fn the_fullest_of_more_than_50_nodes_holds_at_most_115_percent_of_the_mean() {
+    for nodes in [51, 64, 77, 96, 97, 100] {
+        let spec = spec(&Vec::from_iter(1..=nodes), 256, 0);
+        let table = PlacementTable::compute(&spec, 3).expect("enough members");
+        let fullest = spec.members.iter().map(|member| table.load(member.id)).max().expect("there are members");
+        assert!(100 * fullest * spec.members.len() <= 115 * 3 * 256, "{fullest} copies on one of {nodes} nodes");
+    }
 }
 
 #[test]

@@ -24,6 +24,7 @@
 //! Magic, version and length have a fixed layout, so that even versions which share nothing else can refuse each other.
 
 mod dial;
+pub mod waiting;
 
 use std::io;
 
@@ -70,6 +71,8 @@ pub enum Class {
     Operator,
     /// A node with an empty data directory asks whether there is a cluster. Since version 19.
     Discovery,
+    /// An operator calls a node that waits with an empty data directory, see [`waiting`]. Since version 22.
+    Waiting,
 }
 
 /// A node that calls another one.
@@ -117,7 +120,7 @@ pub enum HelloReply {
     Refused(HelloRefusal),
     /// The answer to a node: the caller must now identify itself.
     Challenge(Challenge),
-    /// The answer to [`Class::Discovery`]. The connection is about to be closed.
+    /// The answer to [`Class::Discovery`], and a member's to [`Class::Waiting`]. The connection is about to be closed.
     Presence(Presence),
 }
 

@@ -14,10 +14,11 @@ use std::time::{Duration, SystemTime};
 use futures::future::{BoxFuture, join_all};
 use quorate_anti_entropy::{HandoffOptions, HintLimits};
 use quorate_config::{Address, Config, Secret};
-use quorate_node::reconfiguration::{layout, upgrade};
+use quorate_node::reconfiguration::{healing, layout, upgrade};
 use quorate_node::replica::dots::FALLBACK_KEYS_MAX;
 use quorate_node::replica::storage;
 use quorate_node::{Boot, Settings, Timing};
+use quorate_protocol::membership::bootstrap::Calls;
 use quorate_protocol::membership::identity::IdentityCheck;
 use quorate_protocol::membership::layout::{Layout, MemberRefusal};
 use quorate_protocol::version::sealed::ContextSeal;
@@ -80,12 +81,11 @@ const FLUSH_WITHIN: Duration = Duration::from_millis(10);
 pub struct ServeOptions {
     /// Make a new node in an empty data directory.
     pub init: bool,
-    /// Whether a node with an empty data directory asks the other nodes if it should found a cluster, join, or be
-    /// rebuilt.
+    /// Whether a node with an empty data directory asks the other nodes if it should join or be rebuilt, and otherwise
+    /// waits for `quorate init`.
     pub auto: bool,
-    /// Whether the command that started the node would found a cluster if all nodes of the configuration had lost their
-    /// data directories.
-    pub may_found_again: bool,
+    /// Whether such a node founds a cluster without `quorate init`.
+    pub founds: bool,
     /// The address of any member of a running cluster that this node should join.
     pub join: Option<String>,
     /// Whether other processes may inject faults into this node.
@@ -230,6 +230,7 @@ async fn first_layout(
         Store::check_directory(&config.node.data_dir, init(options.init)).map_err(Box::new)?;
     }
     let first = founding.founded_at(ProtocolVersion::NEWEST).founded_in(config.regions.clone());
+    let first = first.wanting(config.wanted_copies.clone());
     let rules = Options { defect: options.defect, ..Options::default() };
     let bootstrap = Bootstrap {
         config,
@@ -238,7 +239,7 @@ async fn first_layout(
         listener,
         tls,
         options: rules,
-        calls: Default::default(),
+        calls: Calls { is_told: options.founds, ..Calls::default() }.into(),
     };
     let layout = match &options.join {
         seed if options.auto => {
@@ -342,7 +343,7 @@ pub(crate) fn open(
         peer_key: config.cluster.secret.as_ref().map(|it| PeerKey::new(config.cluster.id.as_str(), it.expose())),
         inspections: Inspections::default(),
         refusals: Seldom::default(),
-        split_brain: SplitBrain::new(options.may_found_again),
+        split_brain: SplitBrain::default(),
         tls: None,
         layout_changes: Arc::new(Semaphore::new(LAYOUT_CHANGES_MAX)),
         hashing: Arc::default(),
@@ -502,7 +503,7 @@ impl Server {
         self.metrics.connection_bytes.set(i64::try_from(self.connections.bytes()).unwrap_or(i64::MAX));
         self.metrics.refresh(&self.store, self.node.layout().epoch().0, self.node.undecided().len(), peers);
         let valid_s = self.tls.as_ref().map(|tls| tls.expires_s().cast_signed() - self.now_s().cast_signed());
-        crate::metrics::safety::render(self.node.safety())
+        crate::metrics::safety::render(self.node.safety(), &healing::obstacles(&self.node))
             + &crate::metrics::process::render(self.started_s)
             + &crate::metrics::lag::render(self)
             + &crate::metrics::feed::render(self)

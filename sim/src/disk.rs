@@ -68,6 +68,7 @@ pub(crate) struct Image {
     pub(crate) purged: Purged,
     pub(crate) copies: BTreeMap<StoredPart, CopyCursor>,
     pub(crate) scrub: Option<ScrubCursor>,
+    pub(crate) absences: Vec<(NodeId, u64)>,
     pub(crate) index: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The Merkle journal, by the boot and the write that each piece begins with.
     pub(crate) journal: BTreeMap<(BootId, WriteSeq), Vec<u8>>,
@@ -93,6 +94,7 @@ pub(crate) enum Change {
     Wipe(Vec<Key>),
     Copy(StoredPart, CopyCursor),
     Scrub(ScrubCursor),
+    Absences(Vec<(NodeId, u64)>),
 }
 
 /// A queued [`PageWrite`].
@@ -167,6 +169,7 @@ impl Image {
             }
             Change::Copy(part, cursor) => _ = self.copies.insert(*part, cursor.clone()),
             Change::Scrub(cursor) => self.scrub = Some(*cursor),
+            Change::Absences(absences) => self.absences.clone_from(absences),
             Change::Purged(purged) => self.purged.clone_from(purged),
         }
     }

@@ -21,6 +21,7 @@
 //! | all of it at random, judged by `quorate_checker` | `workload` |
 //! | Redis clients under random faults | `redis` |
 //! | the cluster has 30 nodes instead of 3 | `growth` |
+//! | nodes and links fail, and the nodes judge their health | `health` |
 //!
 //! **What it rests on.** One thread runs a simulation. Nodes and clients take time from the runtime, whose clock is the
 //! simulation's, reach each other through `quorate_rpc::net::Network`, and commit in place. What threads of the system
@@ -46,6 +47,7 @@ mod cluster;
 mod deadline;
 mod direct;
 mod growth;
+mod health;
 mod network;
 mod partition;
 mod redis;

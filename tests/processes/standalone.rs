@@ -1,6 +1,7 @@
 //! `quorate server` without a configuration file, and what a newcomer adds to it: nodes, TLS and backups.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -83,15 +84,11 @@ async fn it_grows_into_a_cluster_and_is_rebuilt_when_its_directory_is_lost() {
     let first = machine.start(1, "--set cluster.partitions=16");
     machine.until("put greeting hello").await;
     let _others = [machine.start(2, ""), machine.start(3, "")];
-    machine.until("bucket set default --replicas 3").await;
     machine.until("node ok-to-stop n1").await;
     first.kill().await;
     assert_eq!(machine.until("get greeting").await.text(), "hello");
 
     fs::remove_dir_all(machine.home.path().join(".local/share/quorate/n1")).expect("removed");
-    let shown = machine.run("config show --set node.listen=HOST:7400").await.exits(0);
-    fs::write(machine.home.path().join("n1.toml"), shown.text()).expect("written");
-    machine.run("server --config n1.toml --auto").await.exits(2).says("lists no other node to ask");
     let _rebuilt = machine.start(1, "");
     assert_eq!(machine.until("get greeting --level all").await.text(), "hello");
 }
@@ -105,6 +102,26 @@ async fn a_backup_brings_a_deleted_key_back() {
         machine.run(line).await.exits(0);
     }
     assert_eq!(machine.run("get greeting").await.text(), "hello");
+}
+
+#[tokio::test]
+async fn other_accounts_can_read_neither_data_nor_backups_even_if_they_could_before() {
+    let (machine, _room) = (Machine::new(), room_for(1).await);
+    let entries = || {
+        let directories = [".local/share/quorate/n1", "b"].map(|it| fs::read_dir(machine.home.path().join(it)));
+        directories.into_iter().flat_map(|it| it.expect("it exists")).map(|entry| entry.expect("it is listed").path())
+    };
+    for _ in 0..2 {
+        let server = machine.start(1, "--set cluster.partitions=16");
+        machine.until("put greeting hello").await;
+        machine.run("backup create b").await.exits(0);
+        server.kill().await;
+        for path in entries() {
+            let mode = fs::metadata(&path).expect("it exists").permissions().mode();
+            assert_eq!(mode & 0o077, 0, "{}", path.display());
+            fs::set_permissions(path, fs::Permissions::from_mode(mode | 0o055)).expect("it is ours");
+        }
+    }
 }
 
 #[tokio::test]

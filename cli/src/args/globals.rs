@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use clap::{Args, ColorChoice, ValueEnum};
 use quorate_client::{Client, ClientBuilder, ConnectError};
 use quorate_protocol::Outcome;
 use quorate_ring::{InvalidRegion, Region, Zone};
+use quorate_rpc::net::{Network, Tcp};
+use quorate_rpc::tls::{AUTHORITY_FILE, Files, Tls};
 
 use crate::error::CliError;
 
@@ -102,6 +104,13 @@ impl Globals {
         self.client_zone.as_deref().filter(|it| !it.is_empty()).map(Zone::new).transpose().map_err(CliError::usage)
     }
 
+    fn certificate(&self) -> Result<Option<&PathBuf>, CliError> {
+        match &self.certificate {
+            Some(path) if path.to_string_lossy().contains("PRIVATE KEY-----") => Err(CliError::usage(KeyForFile)),
+            path => Ok(path.as_ref()),
+        }
+    }
+
     /// Whether connections are encrypted.
     pub(crate) fn has_tls(&self) -> bool {
         self.authority.is_some() || self.certificate.is_some()
@@ -186,6 +195,14 @@ pub(crate) async fn operator(globals: &Globals) -> Result<Client, CliError> {
     Ok(through_any_member(seedless(globals)?.operator(), globals).await?)
 }
 
+/// The network to nodes that have no cluster yet, and that no client can reach.
+pub(crate) fn network(globals: &Globals) -> Result<Arc<dyn Network>, CliError> {
+    let certificate = globals.certificate()?.cloned();
+    let beside = certificate.as_ref().map(|certificate| certificate.with_file_name(AUTHORITY_FILE));
+    let Some(authority) = globals.authority.clone().or(beside) else { return Ok(Arc::new(Tcp)) };
+    Ok(Arc::new(Tls::open(Files { authority, certificate, node: None }, Arc::new(Tcp)).map_err(CliError::usage)?))
+}
+
 /// A client of any cluster, with the login that the options name.
 pub(crate) fn logged_in(globals: &Globals) -> Result<ClientBuilder, CliError> {
     /// Asked for once, however many clients a command makes.
@@ -193,11 +210,8 @@ pub(crate) fn logged_in(globals: &Globals) -> Result<ClientBuilder, CliError> {
     // `$(cat FILE)` keeps the byte-order mark and the carriage return of a file from Windows.
     let bare = |value: String| value.trim_start_matches(quorate_text::BOM).trim_end_matches(['\r', '\n']).to_owned();
     let variable = |name| std::env::var(name).ok().map(bare).filter(|value| !value.is_empty());
-    if globals.certificate.as_ref().is_some_and(|path| path.to_string_lossy().contains("PRIVATE KEY-----")) {
-        return Err(CliError::usage(KeyForFile));
-    }
     let builder = globals.authority.iter().fold(Client::builder(), ClientBuilder::authority);
-    let builder = globals.certificate.iter().fold(builder, ClientBuilder::certificate);
+    let builder = globals.certificate()?.into_iter().fold(builder, ClientBuilder::certificate);
     let Some(user) = &globals.user else {
         return Ok(variable("QUORATE_TOKEN").iter().fold(builder, |builder, token| builder.token(token)));
     };

@@ -15,6 +15,7 @@ use quorate_backup::layers::{self, Reader, Sum};
 use quorate_backup::pass::{self, Interrupted, Source};
 use quorate_backup::{Archive, ArchiveError, FORMAT, Manifest, compaction};
 use quorate_client::{Client, Outline, Reason};
+use quorate_protocol::BucketProperties;
 use quorate_protocol::api::snapshot::HOLD_MICROS_MAX;
 use quorate_protocol::membership::layout::{Layout, Regions};
 use quorate_protocol::{BucketName, Level};
@@ -147,7 +148,11 @@ fn empty(archive: &Archive, client: &Client, layout: &Layout, number: u32) -> Ma
         recipient: archive.recipient(),
         epoch: layout.epoch(),
         partitions: layout.partitions(),
-        buckets: layout.buckets().values().cloned().collect(),
+        buckets: layout
+            .buckets()
+            .values()
+            .map(|it| BucketProperties { replicas: layout.wanted_copies(it), ..it.clone() })
+            .collect(),
         feeds: layout
             .buckets()
             .values()

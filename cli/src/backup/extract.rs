@@ -221,7 +221,9 @@ pub(super) async fn run(
         let open = restore::fitted(new_bucket(manifest.regions.spec(source), into, values_max), &layout)?;
         if !dry_run {
             audit.begin(&client).await;
-            change(open.clone().change(&layout, true)).await?;
+            let created = change(open.clone().change(&layout, true)).await?;
+            let wanted = LayoutChange::WantCopies { bucket: into.clone(), copies: source.replicas };
+            layout::change_if_needed(&manager, key.as_ref(), created, wanted).await?;
             let kept = manifest.feeds.iter().find(|(bucket, _)| bucket == name);
             if let Some(feed) = kept.and_then(|(_, keep_ms)| restore::feed_of(into, *keep_ms, &layout)) {
                 change(feed).await?;

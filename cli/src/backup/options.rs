@@ -21,6 +21,7 @@ use crate::args::numbers;
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::output::{note, print_json};
+use crate::private;
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Place {
@@ -113,6 +114,9 @@ impl Place {
                 String::from_utf8_lossy(&bytes).parse()?
             }
         };
+        if may_make && let Err(warning) = private::close(Path::new(&self.place), Archive::has_entry) {
+            note(format_args!("warning: {warning}"));
+        }
         Ok(Archive::open(&self.place, may_make, identities, |text| note(text)).await?)
     }
 }

@@ -115,13 +115,22 @@ pub(super) async fn run(
     for feed in manifest.feeds.iter().filter_map(|(bucket, keep_ms)| feed_of(bucket, *keep_ms, &layout)) {
         change(feed).await?;
     }
-    for bucket in buckets {
-        change(LayoutChange::SetBucket(bucket.properties)).await?;
+    for (bucket, saved) in buckets.into_iter().zip(&manifest.buckets) {
+        let wanted = wanted_copies(saved, &layout);
+        let restored = change(LayoutChange::SetBucket(bucket.properties)).await?;
+        layout::change_if_needed(&manager, key.as_ref(), restored, wanted).await?;
     }
     for access in access_changes(&access) {
         change(LayoutChange::Access(access)).await?;
     }
     if left_out.is_empty() { Ok(()) } else { Err(BackupError::LeftOut(left_out.join(", ")).into()) }
+}
+
+/// Returns the layout change by which a restored bucket wants the copies of the backup, or those that it wanted in the
+/// cluster `before`, if these are more.
+fn wanted_copies(saved: &BucketProperties, before: &Layout) -> LayoutChange {
+    let known = before.buckets().get(&saved.id).map_or(0, |known| before.wanted_copies(known));
+    LayoutChange::WantCopies { bucket: saved.name.clone(), copies: saved.replicas.max(known) }
 }
 
 /// Returns the layout change that gives a restored bucket its change feed, if the cluster can have feeds.
@@ -148,8 +157,9 @@ async fn check_cluster(client: &Client, layout: &Layout, manifest: &Manifest, ag
     Ok(())
 }
 
-/// Adapts a bucket's settings to this cluster. A smaller cluster keeps as many copies as it can. Copies by region move
-/// elsewhere only if the cluster already has the bucket, because there may be rules on where its values are stored.
+/// Adapts a bucket's settings to this cluster. A smaller cluster keeps as many copies as it can, and no bucket that
+/// exists loses a copy. Copies by region move elsewhere only if the cluster already has the bucket, because there may
+/// be rules on where its values are stored.
 pub(super) fn fitted(mut bucket: BucketSpec, layout: &Layout) -> Result<BucketSpec, BackupError> {
     let BucketProperties { id, name, write_mode, mut replicas, .. } = bucket.properties.clone();
     let (members, regions) = (layout.ring().members, layout.regions());
@@ -168,6 +178,7 @@ pub(super) fn fitted(mut bucket: BucketSpec, layout: &Layout) -> Result<BucketSp
         bucket.scope = Scope::Cluster;
     }
     bucket.copies = bucket.copies.or_else(|| regions.copies.get(&id).cloned());
+    let replicas = replicas.max(layout.buckets().get(&id).map_or(0, |known| known.replicas));
     let most = u8::try_from(members.len()).unwrap_or(u8::MAX);
     bucket.properties.replicas = bucket.copies.as_ref().map_or(replicas.min(most), Copies::total);
     Ok(bucket)

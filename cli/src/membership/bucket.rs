@@ -92,7 +92,7 @@ struct Wanted {
     /// Its name: 1 to 64 of a-z 0-9 _ -
     name: BucketName,
     /// Nodes that keep a copy of each key: a number, or one for each region as in eu=3,us=3. A new bucket has those of
-    /// the bucket default.
+    /// the bucket default: three, unless a number was named, or as many as there are nodes so far.
     #[arg(long, value_name = "COUNT", value_parser = replicas)]
     replicas: Option<Replicas>,
     /// Which writes the bucket takes: all, or linearizable ones only.
@@ -160,6 +160,9 @@ struct ListFields {
 struct BucketFields {
     name: String,
     replicas: u8,
+    /// The copies that the bucket makes when more nodes join.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replicas_wanted: Option<u8>,
     write_mode: WriteMode,
     level: ScopedLevel,
     siblings_max: usize,
@@ -215,9 +218,13 @@ impl Wanted {
             feed.iter().try_for_each(|feed| now.changed(&change)?.changed(feed).map(drop))?;
             Ok(change)
         };
-        let next = layout::change(client, key.as_ref(), checked).await?;
-        let Some(feed) = feed.filter(|feed| next.changed(feed).as_ref() != Ok(&next)) else { return Ok(next) };
-        Ok(layout::change(client, key.as_ref(), |_| Ok(feed.clone())).await?)
+        let mut next = layout::change(client, key.as_ref(), checked).await?;
+        let named =
+            self.replicas.as_ref().map(|it| LayoutChange::WantCopies { bucket: self.name.clone(), copies: it.0 });
+        for change in named.into_iter().chain(feed) {
+            next = layout::change_if_needed(client, key.as_ref(), next, change).await?;
+        }
+        Ok(next)
     }
 
     fn set(&self, layout: &Layout) -> Result<LayoutChange, LayoutRefusal> {
@@ -333,6 +340,7 @@ fn print_list<'a>(
     let fields = |bucket: &BucketProperties| BucketFields {
         name: bucket.name.to_string(),
         replicas: bucket.replicas,
+        replicas_wanted: Some(layout.wanted_copies(bucket)).filter(|wanted| *wanted != bucket.replicas),
         write_mode: bucket.write_mode,
         level: layout.regions().level(bucket),
         siblings_max: bucket.siblings_max,
@@ -363,7 +371,10 @@ fn print_list<'a>(
     for bucket in buckets {
         table.row([
             bucket.name,
-            bucket.regions.unwrap_or_else(|| bucket.replicas.to_string()),
+            bucket.regions.unwrap_or_else(|| match bucket.replicas_wanted {
+                Some(wanted) => format!("{} of {wanted}", bucket.replicas),
+                None => bucket.replicas.to_string(),
+            }),
             bucket.write_mode.to_string(),
             bucket.level.to_string(),
             bucket.siblings_max.to_string(),

@@ -1,5 +1,6 @@
 //! Layout changes: reading the layout, changing it, and waiting for rebalancing. Several commands share this.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -112,10 +113,16 @@ impl Secret {
 
 /// The newest layout that any node reports, and that node.
 pub(crate) async fn newest(client: &Client) -> Result<(NodeId, Arc<Layout>), LayoutError> {
+    newest_but(client, &[]).await
+}
+
+/// The same, but of the nodes with the newest layout, the one that stands in `failed` least often.
+async fn newest_but(client: &Client, failed: &[NodeId]) -> Result<(NodeId, Arc<Layout>), LayoutError> {
     let nodes: Vec<NodeId> = client.topology().addresses.iter().map(|(node, _)| *node).collect();
     let reported = join_all(nodes.iter().map(|node| client.layout_of(*node))).await;
     let newest = nodes.into_iter().zip(reported).filter_map(|(node, reported)| Some((node, reported.ok()??)));
-    newest.max_by_key(|(_, layout)| layout.epoch()).ok_or(LayoutError::Untold)
+    let failures = |node: &NodeId| failed.iter().filter(|it| *it == node).count();
+    newest.max_by_key(|(node, layout)| (layout.epoch(), Reverse(failures(node)))).ok_or(LayoutError::Untold)
 }
 
 /// The members that do not answer, or serve no strict level.
@@ -130,9 +137,10 @@ pub(crate) async fn change(
     key: Option<&PeerKey>,
     wanted: impl Fn(&Layout) -> Result<LayoutChange, LayoutRefusal>,
 ) -> Result<Arc<Layout>, LayoutError> {
-    let until = Instant::now() + AGREE_WITHIN;
+    // A node that this command reaches may be cut off from its peers.
+    let (until, mut failed) = (Instant::now() + AGREE_WITHIN, Vec::new());
     loop {
-        let (node, layout) = newest(client).await?;
+        let (node, layout) = newest_but(client, &failed).await?;
         let request = LayoutRequest::new(wanted(&layout)?, layout.epoch(), key);
         // A clear takes several steps, and may outlast one call. Asking again does no harm.
         let is_clear = matches!(request.change, LayoutChange::Clear(_));
@@ -145,6 +153,7 @@ pub(crate) async fn change(
             Ok(layout) => return Ok(layout),
             Err(refusal) => refusal,
         };
+        failed.extend(matches!(refusal, NotChanged::Disagreed { .. }).then_some(node));
         let may_change = match refusal {
             NotChanged::Changed | NotChanged::Disagreed { .. } => true,
             // The node's peers may not have noticed yet that it is down.
@@ -162,6 +171,19 @@ pub(crate) async fn change(
             return Err(refusal.into());
         }
         sleep(POLL_EVERY).await;
+    }
+}
+
+/// Makes a change, unless the layout `known` has it already. Returns the layout after it.
+pub(crate) async fn change_if_needed(
+    client: &Client,
+    key: Option<&PeerKey>,
+    known: Arc<Layout>,
+    wanted: LayoutChange,
+) -> Result<Arc<Layout>, LayoutError> {
+    match known.changed(&wanted).as_ref() == Ok(&known) {
+        true => Ok(known),
+        false => change(client, key, |_| Ok(wanted.clone())).await,
     }
 }
 

@@ -37,8 +37,8 @@ use crate::output::{self, Columns};
 /// Show the health of the nodes.
 ///
 /// The first line says whether all keys can be served, and how many more nodes may fail. A node that does not answer is
-/// a line of the table. The exit code is 0 if any node answered, and 6 if none did, or if the node of --node did not.
-/// So 0 does not mean that all is well: for that, give --fail-on.
+/// a line of the table. The exit code is 6 if some keys cannot be served at quorum, if the node of --node does not
+/// answer, or if a bucket of an earlier release keeps fewer than three copies that nobody has confirmed.
 ///
 /// The number of records is the storage engine's estimate: it counts overwritten versions until they are compacted, so
 /// replicas that hold the same may show different numbers.
@@ -61,8 +61,8 @@ pub(crate) struct StatusCommand {
     partitions: bool,
 
     /// End with 6 if the cluster is in this state, or in a worse one.
-    #[arg(long, value_name = "STATE", conflicts_with_all = ["metrics", "partitions"])]
-    fail_on: Option<FailOn>,
+    #[arg(long, value_name = "STATE", default_value = "unavailable", conflicts_with_all = ["metrics", "partitions"])]
+    fail_on: FailOn,
 }
 
 #[derive(Serialize)]
@@ -182,7 +182,7 @@ pub(crate) async fn run(command: &StatusCommand, globals: &Globals) -> Result<Ex
 
 /// Returns what `quorate status --output json` prints.
 pub(crate) async fn as_json(client: &Client) -> Result<serde_json::Value, CliError> {
-    let command = StatusCommand { node: None, metrics: false, partitions: false, fail_on: None };
+    let command = StatusCommand { node: None, metrics: false, partitions: false, fail_on: FailOn::Unavailable };
     let (fields, _) = health(client, client.nodes(), &command).await?;
     Ok(serde_json::to_value(fields).expect("the fields are plain data"))
 }
@@ -215,14 +215,14 @@ async fn health(
     region_links
         .retain(|link| asked.iter().any(|node| client.regions().of(*node).is_some_and(|it| it.to_string() == link.to)));
     let mut nodes = collect(client, &asked, answers, command.node.is_some(), NodeFields::from)?;
-    let (safety, moves, healing) = match layout::newest(client).await {
-        Ok((_, layout)) => {
+    let layout = layout::newest(client).await.ok().map(|(_, layout)| layout);
+    let (safety, moves, healing) = match &layout {
+        Some(layout) => {
             let (moves, healing) =
-                join(RebalanceFields::ask(client, &layout, pace, &silent), healing::ask(client, &layout, &silent))
-                    .await;
-            (safety::best(&layout, &statuses, &silent), moves, healing)
+                join(RebalanceFields::ask(client, layout, pace, &silent), healing::ask(client, layout, &silent)).await;
+            (safety::of(layout, &statuses, &silent), moves, healing)
         }
-        Err(_) => Default::default(),
+        None => Default::default(),
     };
     let answering = asked.into_iter().filter(|node| !silent.contains(node));
     let mut warnings =
@@ -231,11 +231,13 @@ async fn health(
     let (ring, regions, topology) = (client.ring(), client.regions(), client.topology());
     let table = topology.buckets.iter().max_by_key(|it| it.replicas).and_then(|bucket| regions.table(&ring, bucket));
     warnings.extend(table.and_then(|table| outgrown::warning(&ring, &regions, table)));
+    warnings.extend(table.into_iter().flat_map(|table| outgrown::small_zones(&ring, &regions, table)));
+    warnings.extend(layout.iter().flat_map(|layout| safety::copies(layout)));
     for NodeAnswer { node, answer, .. } in &mut nodes {
         let is_provisional = warnings.contains(&format!("{node} {}", warnings::PROVISIONAL));
         answer.iter_mut().for_each(|answer| answer.provisional = is_provisional);
     }
-    let fails = command.fail_on.is_some_and(|fail_on| fail_on.is_met(safety));
+    let fails = command.fail_on.is_met(safety) || layout.is_some_and(|it| it.unconfirmed_copies().next().is_some());
     let (outcome, exit) = if fails { ("failed", Exit::Unavailable) } else { ("ok", Exit::Ok) };
     let (cluster, epoch) = (topology.cluster.clone(), topology.ring.epoch.0);
     let fields = StatusFields {

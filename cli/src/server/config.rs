@@ -4,7 +4,9 @@
 //! probably not meant. `show` prints each key with the origin of its value.
 
 use clap::{Args, Subcommand};
+use quorate_config::Origin;
 use quorate_config::Warning;
+use quorate_protocol::membership::layout::COPIES_DEFAULT;
 use quorate_protocol::membership::layout::Outage;
 use serde::Serialize;
 
@@ -84,11 +86,14 @@ fn check(settings: &Settings, output: Output) -> Result<(), CliError> {
 
 fn show(settings: &Settings, output: Output) -> Result<(), CliError> {
     let config = settings.read()?;
-    let mut toml = config.render();
-    // In a file this line would let `--auto` found a second cluster after a lost disk.
-    if super::lists_nobody_to_ask(&config) {
-        toml = toml.replacen("\nreplicas = 1 ", "\n#replicas = 1", 1);
-    }
+    // In a file such a line would name the number of copies, and the bucket would not grow to three.
+    let could_grow =
+        config.origin("cluster.replicas") == Some(&Origin::Default) && config.cluster.replicas < COPIES_DEFAULT;
+    let unnamed = |line: &str| match could_grow && line.starts_with("replicas = ") && line.ends_with("  # default\n") {
+        true => format!("#{}", line.replacen(" # default", "# default", 1)),
+        false => line.to_owned(),
+    };
+    let toml = String::from_iter(config.render().split_inclusive('\n').map(unnamed));
     match output {
         Output::Json => output::print_json(&ShownConfiguration { outcome: "ok", toml }),
         Output::Table | Output::Raw => output::print(toml.trim_end()),

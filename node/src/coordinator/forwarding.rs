@@ -61,9 +61,12 @@ pub fn unanswered(
 
 /// Returns the failure of a forwarded write as the client should see it. `is_reachable` says whether the forwarding
 /// node reaches enough replicas. If so, only the chosen replica is cut off, so the failure must not be `Unreachable`,
-/// at which a client gives up.
+/// at which a client gives up. The client takes a replica that is down for one that the forwarding node cannot reach,
+/// so a replica that `is_up` here counts as not asked.
 #[must_use]
-pub fn passed_on(failure: Failure, is_reachable: impl FnOnce() -> bool) -> Failure {
+pub fn passed_on(mut failure: Failure, is_reachable: impl FnOnce() -> bool, is_up: impl Fn(NodeId) -> bool) -> Failure {
+    let cut_off = failure.replicas.iter_mut().filter(|it| it.status == ReplicaStatus::Down && is_up(it.node));
+    cut_off.for_each(|report| report.status = ReplicaStatus::NotAsked);
     match failure.reason {
         Reason::Unreachable { needed, alive } if is_reachable() => {
             Failure { reason: Reason::Unavailable { needed, answered: alive }, ..failure }
@@ -82,8 +85,19 @@ mod tests {
     #[test]
     fn a_write_forwarded_to_a_replica_that_is_cut_off_is_worth_another_attempt() {
         let failure = Failure::refused(Reason::Unreachable { needed: 2, alive: 1 });
-        assert_eq!(passed_on(failure.clone(), || true).reason, Reason::Unavailable { needed: 2, answered: 1 });
-        assert_eq!(passed_on(failure.clone(), || false), failure);
+        assert_eq!(
+            passed_on(failure.clone(), || true, |_| true).reason,
+            Reason::Unavailable { needed: 2, answered: 1 }
+        );
+        assert_eq!(passed_on(failure.clone(), || false, |_| true), failure);
+    }
+
+    #[test]
+    fn the_failure_of_a_forwarded_write_blames_no_link_of_the_forwarding_node_that_works() {
+        let down = |node| ReplicaReport { status: ReplicaStatus::Down, ..ReplicaReport::not_asked(NodeId(node)) };
+        let failure = Failure::refused(Reason::Unreachable { needed: 2, alive: 1 });
+        let failure = passed_on(Failure { replicas: vec![down(3), down(5)], ..failure }, || true, |it| it.0 == 3);
+        assert_eq!(failure.replicas, [ReplicaReport::not_asked(NodeId(3)), down(5)]);
     }
 
     /// At the end of a move, a Redis client was told "0 of 2 needed replicas are reachable" while all nodes were up.

@@ -5,6 +5,7 @@
 //! sooner than the failure detector, and [`impairment`] a slow or half connected one. [`distance`] has the round trips
 //! to far peers, and [`lag`] says how far this node is behind other regions.
 
+pub(crate) mod absence;
 pub mod clock;
 pub mod distance;
 pub mod failure_detector;

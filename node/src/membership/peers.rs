@@ -9,6 +9,7 @@ use quorate_protocol::membership::layout::{Contact, Layout};
 use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::NodeId;
 
+use crate::membership::absence::Absence;
 use crate::membership::distance::Distance;
 use crate::membership::failure_detector::FailureDetector;
 use crate::membership::impairment::Impairment;
@@ -32,6 +33,7 @@ pub struct Peer {
     is_up: AtomicBool,
     /// When [`Peer::contact`] first saw the present verdict.
     unchanged_since: Mutex<Option<Tick>>,
+    pub(crate) absence: Mutex<Absence>,
     version: Mutex<ProtocolVersion>,
     stall: Stall,
     pub(super) impairment: Impairment,
@@ -47,6 +49,7 @@ impl Peer {
             detector: FailureDetector::new(timing.heartbeat_every, timing.heartbeat_timeout).into(),
             is_up: false.into(),
             unchanged_since: Mutex::default(),
+            absence: Mutex::default(),
             version: ProtocolVersion::NEWEST.into(),
             stall: Stall::default(),
             impairment: Impairment::default(),

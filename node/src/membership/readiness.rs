@@ -8,13 +8,13 @@
 //! Once a node is ready, it stays ready while other nodes restart: otherwise one node with a broken link would make all
 //! others unready. A node turns unready again when no peer that is up uses it, and while it replaces damaged copies.
 
-use quorate_protocol::membership::layout::{Layout, Placed, Safety};
-use quorate_protocol::quorum::tally::Needed;
-use quorate_protocol::{Access, BucketProperties, Defect, Options, Scope, ScopedLevel};
+use quorate_protocol::membership::layout::{Group, Layout, Safety};
+use quorate_protocol::{BucketProperties, Defect, Options, Scope, ScopedLevel};
 use quorate_ring::NodeId;
 use thiserror::Error;
 
 use crate::membership::failure_detector::FailureDetector;
+use crate::membership::impairment::missed_by;
 use crate::task::lock;
 use crate::{Env, Node};
 
@@ -97,7 +97,14 @@ impl<E: Env> Node<E> {
     /// Returns how safe the keys of all buckets are through this node. A node that refuses requests reaches no copy.
     pub fn safety(&self) -> Safety {
         let serves = self.serves().is_ok();
-        self.layout().safety(|node| serves && self.is_up(node))
+        self.layout().safety_over(|one, other| serves && self.knows_link(one, other))
+    }
+
+    /// Whether this node reaches two members, and takes them to reach each other. A member reports only how many peers
+    /// it misses, so two members that both miss some are taken to miss each other.
+    fn knows_link(&self, one: NodeId, other: NodeId) -> bool {
+        let may_be_cut = |node| node != self.me() && missed_by(self, node) > 0;
+        self.is_up(one) && self.is_up(other) && !(one != other && may_be_cut(one) && may_be_cut(other))
     }
 
     /// How many partitions of a bucket can be read and written at a level through this node.
@@ -108,12 +115,8 @@ impl<E: Env> Node<E> {
         let layout = self.layout();
         let own = layout.regions().of(self.me()).filter(|_| level.scope() == Scope::Local);
         let level = own.map_or(level, |region| ScopedLevel::new(level.base(), Scope::Region(region)));
-        let is_available = |Placed { homes, refilling, .. }: &&Placed| {
-            let serves = |node| self.is_up(node) && !refilling.contains(&node);
-            let is_met = |access| Needed::at(level, access, homes).is_ok_and(|needed| needed.is_met(homes, serves));
-            is_met(Access::Read) && is_met(Access::Write)
-        };
-        layout.partitions().iter().filter_map(|it| layout.get(layout.group(bucket, it))).filter(is_available).count()
+        let is_served = |group: &Group| layout.is_served(*group, level, |one, other| self.knows_link(one, other));
+        layout.partitions().iter().map(|partition| layout.group(bucket, partition)).filter(is_served).count()
     }
 }
 

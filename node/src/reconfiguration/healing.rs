@@ -2,19 +2,24 @@
 //! [`Layout::next_healing`] finds due.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::future::join_all;
-use quorate_protocol::Tick;
-use quorate_protocol::membership::layout::{Contact, Group, Layout, Membership, View};
+use quorate_protocol::membership::layout::{Contact, Group, Layout, Membership, Outlook, View};
+use quorate_protocol::{Defect, Tick};
 use quorate_ring::NodeId;
 
-use crate::env::Disk;
+use crate::env::{Disk, Tables, Write};
+use crate::membership::peers::Peer;
 use crate::message::{TaskRequest, TaskResponse};
-use crate::task::ask;
+use crate::task::{ask, lock};
 use crate::{Env, Node};
 
 /// The longest pause between two looks at all views, in microseconds.
 const PAUSE_MAX: u64 = 10_000_000;
+
+/// An absence is stored in steps of `heal_after` divided by this. A restart forgets less than one step.
+const STORED_STEPS: u64 = 32;
 
 /// Returns this node's report on its peers and its disk.
 pub fn view(node: &Node<impl Env>) -> View {
@@ -30,9 +35,42 @@ pub fn held(node: &Node<impl Env>) -> BTreeMap<Group, u64> {
 }
 
 /// Returns the contact with each peer. Each contact's time counts from the first call after its change.
-pub(super) fn contacts(node: &Node<impl Env>) -> BTreeMap<NodeId, Contact> {
+fn contacts(node: &Node<impl Env>) -> BTreeMap<NodeId, Contact> {
     let now = node.now();
-    node.peers.all().iter().map(|peer| (peer.id, peer.contact(now))).collect()
+    let ends_after = if node.options().has(Defect::CrashLoopUnnoticed) { 0 } else { node.layout().return_micros() };
+    let counted = |peer: &Peer| {
+        let unchanged = peer.contact(now);
+        lock(&peer.absence).count(now, unchanged, ends_after)
+    };
+    node.peers.all().iter().map(|peer| (peer.id, counted(peer))).collect()
+}
+
+/// The absences of the peers as the disk has them.
+pub(super) struct StoredAbsences(Vec<(NodeId, u64)>);
+
+impl StoredAbsences {
+    /// Goes on from the absences that an earlier process has stored.
+    pub(super) fn recall(node: &Node<impl Env>) -> Self {
+        let stored = node.disk.absences();
+        for (peer, micros) in stored.iter().filter_map(|(id, micros)| Some((node.peers.get(*id)?, *micros))) {
+            lock(&peer.absence).micros = micros;
+        }
+        Self(stored)
+    }
+
+    /// Counts the time that has passed, and stores the absences if one has grown by a step, or has ended.
+    pub(super) fn count(&mut self, node: &Node<impl Env>) {
+        contacts(node);
+        let layout = node.layout();
+        let Some(after) = layout.heal_after_micros().filter(|_| layout.version().heals_by_default()) else { return };
+        let step = (after / STORED_STEPS).max(1);
+        let in_steps = |peer: &Arc<Peer>| (peer.id, lock(&peer.absence).micros / step * step);
+        let counts = |(peer, micros): &(NodeId, u64)| *micros > 0 && layout.has_membership(*peer, Membership::Stays);
+        let missed = Vec::from_iter(node.peers.all().iter().map(in_steps).filter(counts));
+        if missed != self.0 && node.disk.access(|disk| disk.write(Write::Absences(&missed))).is_ok() {
+            self.0 = missed;
+        }
+    }
 }
 
 /// Returns the layout after the step of healing that is due, if one is. An obstacle may last for days, so after a look
@@ -50,9 +88,24 @@ pub(super) async fn next_step(node: &Node<impl Env>, layout: &Layout, look_at: &
     let views = join_all(up.map(view_of)).await.into_iter().flatten().chain([(node.me(), view(node))]).collect();
     let next = layout.next_healing(&views, node.options());
     if next.is_none() {
+        let outlooks = layout.outlooks(&views, node.options());
+        for peer in node.peers.all().iter() {
+            lock(&peer.absence).obstacle = match outlooks.get(&peer.id) {
+                Some(Outlook::Waits(obstacle)) => Some(obstacle.name()),
+                _ => None,
+            };
+        }
         *look_at = node.now().after(layout.heal_after_micros().map_or(PAUSE_MAX, |after| PAUSE_MAX.min(after / 8)));
     }
     next
+}
+
+/// Returns what stands in the way, for each member that healing is due to replace. Only a node that proposes layouts
+/// looks for that.
+pub fn obstacles(node: &Node<impl Env>) -> Vec<&'static str> {
+    let layout = node.layout();
+    let stays = |peer: &&Arc<Peer>| layout.has_membership(peer.id, Membership::Stays);
+    node.peers.all().iter().filter(stays).filter_map(|peer| lock(&peer.absence).obstacle).collect()
 }
 
 /// Logs the steps of healing that lie between two layouts.

@@ -87,10 +87,11 @@ pub enum Stage {
 /// Proposes the layouts that are due, as long as the node runs.
 pub async fn run(node: &Node<impl Env>) {
     let (mut began, mut rest, mut glance) = (node.now(), Rest { heal_at: node.now(), moves: None }, Glance::default());
+    let mut absences = healing::StoredAbsences::recall(node);
     for round in 1..=u64::MAX {
         node.env.sleep_until(began.after(node.settings.timing.step_every)).await;
         began = node.now();
-        healing::contacts(node);
+        absences.count(node);
         if node.serves().is_err() {
             continue;
         }

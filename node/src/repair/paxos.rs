@@ -64,6 +64,7 @@ pub async fn finish_due(node: &Node<impl Env>, now: Tick) {
         }
     };
     stream::iter(due).for_each_concurrent(AT_ONCE_MAX, finish_one).await;
+    node.undecided().tried();
 }
 
 /// Finishes an undecided key. A linearizable read decides the key, and waits for a transaction that writes the key.

@@ -77,6 +77,8 @@ pub struct Undecided {
     tables: [Mutex<BTreeMap<StorageKey, Tick>>; TABLES],
     count: AtomicUsize,
     has_overflowed: AtomicBool,
+    /// Since when the keys have waited that are being finished now.
+    due_since: Mutex<Option<Tick>>,
 }
 
 impl Undecided {
@@ -104,12 +106,27 @@ impl Undecided {
 
     /// The keys that are to be finished now, by this node's [`rank`] for each. A key without one waits.
     pub fn due(&self, now: Tick, rank: impl Fn(&StorageKey) -> Option<usize>) -> Vec<StorageKey> {
+        let mut due_since = lock(&self.due_since);
         self.keys(|key, since| {
             let waited = now.since(*since);
             let is_due = waited >= AFTER && rank(key).is_some_and(|rank| waited >= AFTER + AFTER_RANK * rank as u64);
-            *since = if is_due { now } else { *since };
+            if is_due {
+                let before = std::mem::replace(since, now);
+                *due_since = Some(due_since.map_or(before, |earliest| earliest.min(before)));
+            }
             is_due
         })
+    }
+
+    /// Notes that the node has tried to finish the keys that were [due](Self::due).
+    pub(crate) fn tried(&self) {
+        *lock(&self.due_since) = None;
+    }
+
+    /// Returns the earliest time since which some key has waited, with no proposer and no repair working on it.
+    pub fn untried_since(&self) -> Option<Tick> {
+        let due_since = lock(&self.due_since);
+        self.tables.iter().filter_map(|table| lock(table).values().copied().min()).chain(*due_since).min()
     }
 
     /// Returns all undecided keys, or `None` if the table is full and so may lack some.
@@ -118,7 +135,7 @@ impl Undecided {
     }
 
     /// Returns the keys that `is_wanted` accepts, sorted.
-    fn keys(&self, is_wanted: impl Fn(&StorageKey, &mut Tick) -> bool) -> Vec<StorageKey> {
+    fn keys(&self, mut is_wanted: impl FnMut(&StorageKey, &mut Tick) -> bool) -> Vec<StorageKey> {
         let mut keys = Vec::new();
         for table in self.tables.iter().take_while(|_| !self.is_empty()) {
             keys.extend(lock(table).iter_mut().filter_map(|(key, since)| is_wanted(key, since).then(|| key.clone())));
@@ -157,6 +174,15 @@ mod tests {
         keys.iter().for_each(|key| undecided.note(key, Left::AtWork, Tick(0)));
         undecided.dropped(&[(BucketId(0), PartitionId(0))]);
         assert_eq!(undecided.due(Tick(AFTER), |_| Some(0)), keys[1..]);
+    }
+
+    #[test]
+    fn a_key_is_untried_until_its_repair_has_ended() {
+        let undecided = Undecided::default();
+        undecided.note(&StorageKey::new(PartitionId(0), BucketId(0), b"k"), Left::Waiting, Tick(1));
+        assert_eq!((undecided.due(Tick(2 * AFTER), |_| Some(0)).len(), undecided.untried_since()), (1, Some(Tick(1))));
+        undecided.tried();
+        assert_eq!(undecided.untried_since(), Some(Tick(2 * AFTER)));
     }
 
     #[test]

@@ -280,7 +280,7 @@ async fn forward<E: Env>(
         let homes = node.placement.location(&pending.key).homes;
         Needed::at(pending.level, Access::Write, &homes).is_ok_and(|it| it.is_met(&homes, |it| node.is_up(it)))
     };
-    answer.map_err(|failure| passed_on(failure, is_reachable))
+    answer.map_err(|failure| passed_on(failure, is_reachable, |replica| node.is_up(replica)))
 }
 
 fn check_write<E: Env>(node: &Node<E>, request: &WriteRequest) -> Result<Checked, Failure> {

@@ -13,14 +13,14 @@ use quorate_anti_entropy::sync::{Taking, taking};
 use quorate_node::repair::sync::scope::offered;
 use quorate_protocol::ids::Tick;
 use quorate_protocol::machine::{Moved, Outbox};
-use quorate_protocol::membership::layout::{Group, Layout, Placed};
+use quorate_protocol::membership::layout::{Group, Layout, Membership, Placed, Site};
 use quorate_protocol::membership::rebalance::{Rebalancer, must_wipe, role, takes};
 use quorate_protocol::quorum::route::{Route, route};
 use quorate_protocol::quorum::size::WriteQuorum;
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::{KeyRecord, Level};
-use quorate_ring::{NodeId, PartitionId, RingEpoch};
+use quorate_ring::{NodeId, PartitionId, RingEpoch, Weight};
 
 use crate::coordinator::Move;
 use crate::scenario::Scenario;
@@ -30,12 +30,19 @@ use crate::world::{EPOCH, Envelope, Machine, Stage, Step, World, index, list, no
 /// The key's.
 pub(crate) const GROUP: Group = Group::keeping(3, PartitionId(0));
 
-/// The last ring epoch: the move is over.
-const MOVED: RingEpoch = RingEpoch(3);
+/// The last ring epoch: the move is over. It takes a step more to leave out an absent replica.
+fn moved(scenario: &Scenario) -> RingEpoch {
+    RingEpoch(3 + u64::from(scenario.absent.is_some()))
+}
 
 /// The layout that every node begins with.
 pub(crate) fn first_layout(scenario: &Scenario) -> Layout {
-    Layout::of_groups(EPOCH, [(GROUP, list(scenario.homes))])
+    let mut layout = Layout::of_groups(EPOCH, [(GROUP, list(scenario.homes))]);
+    if let Some(absent) = scenario.absent {
+        let site = Site::new(String::new(), None, Weight::default());
+        layout.set_member(node(absent), Site { membership: Membership::Drained, ..site });
+    }
+    layout
 }
 
 /// The ring epoch that a request is sent by.
@@ -88,7 +95,7 @@ impl World {
     /// What may happen next of a move.
     pub(crate) fn steps_of_moves(&self, scenario: &Scenario, steps: &mut Vec<Step>) {
         if !scenario.is_register()
-            && self.newest().epoch() < MOVED
+            && self.newest().epoch() < moved(scenario)
             && self.next_layout(scenario, self.newest()).is_some()
         {
             steps.push(Step::Move);

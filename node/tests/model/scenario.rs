@@ -39,6 +39,8 @@ pub(crate) struct Scenario {
     pub(crate) homes: &'static [usize],
     /// The replicas that the key moves to. Empty if the key stays where it is.
     pub(crate) moves_to: &'static [usize],
+    /// A drained replica that whoever makes the layouts takes to be down. It may answer all the same.
+    pub(crate) absent: Option<usize>,
     /// The last client begins when all others are done, or can do nothing more.
     pub(crate) last_waits: bool,
     pub(crate) write_mode: WriteMode,
@@ -103,6 +105,7 @@ impl Scenario {
             clients,
             homes: &[0, 1, 2],
             moves_to: &[],
+            absent: None,
             last_waits: false,
             write_mode: WriteMode::Mixed,
             version: ProtocolVersion::NEWEST,

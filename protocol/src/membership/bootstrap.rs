@@ -1,20 +1,19 @@
 //! Bootstrapping: whether a node with an empty data directory founds a cluster, joins one, or is rebuilt.
 //!
-//! **Promise.** A node never founds a second cluster because it cannot reach the first, and never takes part as a
-//! replica that has forgotten its votes.
+//! **Promise.** A cluster is founded only when an operator says so, and never because a node cannot reach an existing
+//! one. A node never takes part as a replica that has forgotten its votes.
 //!
 //! **Rules.** The node asks all other nodes of its configuration for their [`Presence`], again and again.
 //! - *Upon one that is a member*: ask that one for admission. A node that is no member joins. A member is rebuilt
 //!   ([`Rebuild`]), and a former one asks for both. It makes its directory only with the layout that admits it.
 //! - *Upon a call from a member that the configuration does not list*: never found a cluster.
-//! - *Upon all of them being empty, or founders that have neither served nor met this node*: found the cluster, if they
-//!   would found the same one. The first to do so listens until every member would have called.
-//! - *Otherwise*: wait. Silence says nothing.
-//!
-//! **What can still be missed.** If all nodes of a configuration lose their disks while no other member reaches them,
-//! they found a new cluster. Nodes warn beforehand if that [takes few disks](is_outgrown).
+//! - *Upon being told to found the cluster, and all of them being empty*: found it, if they would found the same one.
+//!   First listen until every member would have called.
+//! - *Upon all of them being empty or founders that have neither served nor met this node*, and one being such a
+//!   founder: follow that founder.
+//! - *Otherwise*: wait. Silence says nothing, and neither does an empty directory: its disk may not be mounted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quorate_ring::{NodeId, RingEpoch};
 use serde::{Deserialize, Serialize};
@@ -77,6 +76,8 @@ pub struct Calls {
     pub unlisted: Option<NodeId>,
     /// Whether this node has listened for longer than members pause between two calls.
     pub has_listened: bool,
+    /// Whether an operator is telling this node to found the cluster.
+    pub is_told: bool,
 }
 
 impl Calls {
@@ -118,20 +119,12 @@ pub fn step(first: &Layout, me: NodeId, answers: &BTreeMap<NodeId, Presence>, ca
     if let Some(member) = calls.unlisted {
         return Step::Called(member);
     }
-    let has_listened = calls.has_listened || answers.values().any(|it| it.stage == Stage::New);
+    let may_found = (calls.is_told && calls.has_listened) || answers.values().any(|it| it.stage == Stage::New);
     let silent: Vec<NodeId> = first.others(me).into_iter().filter(|node| !answers.contains_key(node)).collect();
-    if has_listened && differing.is_empty() && (silent.is_empty() || options.has(Defect::FoundedUponSilence)) {
+    if may_found && differing.is_empty() && (silent.is_empty() || options.has(Defect::FoundedUponSilence)) {
         return Step::Found(Box::new(founded_with(first, answers)));
     }
     Step::Wait { silent, differing }
-}
-
-/// Whether the `listed` nodes of a configuration could found a second cluster after losing fewer disks than a key has
-/// copies, or a single one. A listed node that is no member any more is silent, which prevents that.
-#[must_use]
-pub fn is_outgrown(listed: &BTreeSet<NodeId>, layout: &Layout) -> bool {
-    let copies = layout.buckets().values().map(|bucket| usize::from(bucket.replicas)).fold(2, usize::max);
-    listed.len() < copies.min(layout.members().len()) && listed.iter().all(|node| layout.members().contains_key(node))
 }
 
 /// Returns the first layout, at the newest cluster version that all responding nodes support. A layout with regions
@@ -164,7 +157,7 @@ mod tests {
     const N1: NodeId = NodeId(1);
     const N2: NodeId = NodeId(2);
     const N3: NodeId = NodeId(3);
-    const LISTENED: Calls = Calls { unlisted: None, has_listened: true };
+    const TOLD: Calls = Calls { unlisted: None, has_listened: true, is_told: true };
 
     fn first(nodes: u64) -> Layout {
         let members = (1..=nodes).map(|node| Member::new(NodeId(node))).collect();
@@ -173,18 +166,29 @@ mod tests {
     }
 
     fn after(answers: &[(NodeId, Presence)]) -> Step {
-        step(&first(3), N1, &answers.iter().copied().collect(), LISTENED, Options::default())
+        step(&first(3), N1, &answers.iter().copied().collect(), TOLD, Options::default())
     }
 
     #[test]
     fn a_node_that_lists_only_itself_listens_first_and_founds_nothing_once_it_is_called() {
         let alone = |calls| step(&first(1), N1, &BTreeMap::new(), calls, Options::default());
-        assert_eq!(alone(Calls::default()), Step::Wait { silent: vec![], differing: vec![] });
-        assert_eq!(alone(LISTENED), Step::Found(Box::new(first(1))));
-        let mut calls = LISTENED;
+        assert_eq!(alone(Calls { has_listened: false, ..TOLD }), Step::Wait { silent: vec![], differing: vec![] });
+        assert_eq!(alone(TOLD), Step::Found(Box::new(first(1))));
+        let mut calls = TOLD;
         calls.hear(&first(1), N2);
         assert_eq!(alone(calls), Step::Called(N2));
-        assert_eq!([1, 2].map(|nodes| is_outgrown(&[N1].into(), &first(nodes))), [false, true]);
+    }
+
+    #[test]
+    fn a_node_that_is_not_told_founds_nothing_and_follows_a_founder() {
+        let (empty, new) = (Presence::empty(&first(3)), Presence::of(&first(3), false, false));
+        let untold = |nodes, answers: &[_]| {
+            let calls = Calls { is_told: false, ..TOLD };
+            step(&first(nodes), N1, &answers.iter().copied().collect(), calls, Options::default())
+        };
+        let waits = Step::Wait { silent: vec![], differing: vec![] };
+        assert_eq!([untold(1, &[]), untold(3, &[(N2, empty), (N3, empty)])], [waits.clone(), waits]);
+        assert_eq!(untold(3, &[(N2, empty), (N3, new)]), Step::Found(Box::new(first(3))));
     }
 
     #[test]

@@ -36,6 +36,7 @@ use crate::{BucketId, BucketProperties, ProtocolVersion};
 mod bucket_spec;
 mod change;
 mod clear_plan;
+mod copies;
 mod damage;
 mod encoding;
 mod feed;
@@ -49,11 +50,13 @@ mod recover;
 mod region_risks;
 mod regions;
 mod safety;
+mod survivor;
 mod upgrade;
 
 pub use bucket_spec::BucketSpec;
 pub use change::{BUCKETS_MAX, BucketRefusal, LayoutChange, LayoutRefusal, MemberChange, MemberRefusal};
 pub use clear_plan::ClearPlan;
+pub use copies::COPIES_DEFAULT;
 pub use damage::Damage;
 pub use feed::{Feed, FeedChange};
 pub use guard::Objection;
@@ -137,6 +140,8 @@ pub struct Layout {
     feeds: BTreeMap<BucketId, Feed>,
     /// When the cluster drains a member that is down, and which members it has drained. Since version 21.
     healing: healing::Healing,
+    /// The copies that buckets want, see [`Layout::wanted_copies`]. Since version 22.
+    wanted: BTreeMap<BucketId, u8>,
 }
 
 /// The facts about a member that other nodes must know: its address, zone, weight and membership.
@@ -459,11 +464,9 @@ impl Layout {
         if let Some(copies) = self.copies_of(group) {
             return Some(ring.regional_table(&copies)?.preference_list(group.partition));
         }
-        let copies = match (self.replicas(group), ring.members().len()) {
-            (0, 0..=2) => ring.tables().last()?.replicas(),
-            (0, 3 | 4) => 3,
-            (0, 5..) => 5,
-            (replicas, _) => replicas,
+        let copies = match self.replicas(group) {
+            0 => copies::of_layout(ring)?,
+            replicas => replicas,
         };
         Some(ring.table(copies)?.preference_list(group.partition))
     }

@@ -22,6 +22,9 @@
 //!   If that majority is lost, all that are left will do.
 //! - *Upon too few of the new replicas being up*, while enough old ones are: abort the move. That is always safe.
 //! - *Upon an added replica that is down, and is to hold nothing any more*: abort the move too, or it would never end.
+//!   So too upon such a replica that stays, if the new replicas have no majority without it.
+//! - *Upon one of two old replicas being down, and to hold nothing any more*: the move goes on from the other alone
+//!   (`layout/survivor.rs`).
 //! - *Upon a majority of the replicas having pulled everything from a former one, with no move under way*: that one has
 //!   left, and may drop its copy.
 //! - *Upon a group that belongs at a former replica again*: that replica may leave after half of the replicas have
@@ -227,9 +230,14 @@ impl Rebalancer {
         let is_down_and_going = |node| {
             !is_up(node) && [Membership::Drained, Membership::Leaves].iter().any(|it| layout.has_membership(node, *it))
         };
+        // Such a move cannot end before a node returns, and must not keep the other groups waiting.
+        let lacks_sources = |placed: &Placed| {
+            let old = placed.homes.old();
+            Needed::majority(&old).is_met(&old, |replica| !is_up(replica))
+        };
         layout.after(|next| {
             let mut moving = BTreeMap::<Buckets, usize>::new();
-            let begun = layout.iter().filter(|(_, placed)| placed.next.is_some());
+            let begun = layout.iter().filter(|(_, placed)| placed.next.is_some() && !lacks_sources(placed));
             begun.for_each(|(group, _)| *moving.entry(group.buckets).or_default() += 1);
             let mut has_changed = false;
             for (group, placed) in layout.iter() {
@@ -238,10 +246,13 @@ impl Rebalancer {
                     continue;
                 }
                 if let Some(to) = &placed.next {
-                    let is_unwanted = |node| !placed.homes.old().contains(node) && is_down_and_going(node);
-                    has_changed |= match is_stuck(group, placed, to, is_up, options) || to.iter().any(is_unwanted) {
+                    let can_end = to.iter().all(|node| placed.homes.old().contains(node) || !is_down_and_going(node))
+                        && Needed::majority(to).is_met(to, |node| !is_down_and_going(node));
+                    let is_stuck = is_stuck(group, placed, to, is_up, options) && !layout.moves_from_survivor(group);
+                    has_changed |= match is_stuck || !can_end {
                         true => next.abort(group),
-                        false => self.is_over(layout, group, to, is_up, options) && next.finish(group),
+                        false if self.is_over(layout, group, to, is_up, options) => next.finish(group),
+                        false => next.move_from_survivor(group, is_down_and_going),
                     };
                     continue;
                 }
@@ -270,7 +281,7 @@ impl Rebalancer {
                     && *moving < moving_max(group.buckets)
                     && to.is_some_and(|to| begin(next, group, to))
                 {
-                    *moving += 1;
+                    *moving += usize::from(!lacks_sources(placed));
                     has_changed = true;
                 }
             }
@@ -454,6 +465,29 @@ mod tests {
         assert_eq!(next(&moves, 5), None, "n5 would return empty");
         taken(&mut moves, &layout, &[(5, 1)]);
         assert_eq!(next(&moves, 0), finished(&layout));
+    }
+
+    #[test]
+    fn two_replicas_move_on_from_the_survivor_only_if_the_other_is_down_and_is_to_go() {
+        let step = |layout: &Layout, up: &[u64]| {
+            Rebalancer::default().next(layout, |_| None, |_| true, |node| up.contains(&node.0), Options::default())
+        };
+        let with_n2 = |homes: &[u64], to: &[u64], membership| {
+            let mut layout = moving(&layout(homes), to);
+            layout.set_member(NodeId(2), site(membership));
+            layout
+        };
+        let drained = with_n2(&[2, 1], &[1, 4], Membership::Drained);
+        let alone = step(&drained, &[1, 4]).expect("n2 is left out");
+        let placed = alone.of(MOVED);
+        assert_eq!((placed.homes.old(), &placed.leaving), (list(&[1]), &[NodeId(2)].into()));
+        assert!(!Needed::majority(&placed.homes).is_met(&placed.homes, |node| node == NodeId(1)), "two copies");
+        assert_eq!(step(&alone, &[1]), None, "n1 must not serve alone while n4 is down");
+        assert_eq!(step(&drained, &[1, 2, 4]), None);
+        assert_eq!(step(&with_n2(&[1, 2], &[1, 4], Membership::Stays), &[1, 4]), None);
+        assert_eq!(step(&with_n2(&[1, 2, 3], &[1, 3, 4], Membership::Drained), &[1, 3, 4]), None);
+        let to_the_dead = with_n2(&[1, 2], &[2, 4], Membership::Drained);
+        assert_eq!(step(&to_the_dead, &[1, 4]), to_the_dead.after(|next| next.abort(MOVED)));
     }
 
     /// Two nodes that died while they joined once blocked keys whose three old replicas were all up.

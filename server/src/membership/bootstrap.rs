@@ -1,26 +1,30 @@
 //! Bootstrap of a node whose data directory is empty. [`quorate_protocol::membership::bootstrap`] decides; this module
-//! asks the other nodes, and answers those that are empty too.
+//! asks the other nodes, and answers those that are empty too, `quorate init` and `quorate support-bundle`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use quorate_config::Config;
+use quorate_node::service::guard::{NodeCall, needs_secret};
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::membership::bootstrap;
 use quorate_protocol::membership::bootstrap::{Calls, Presence, Step};
 use quorate_protocol::membership::layout::{Layout, Site};
 use quorate_protocol::{Options, ProtocolVersion};
 use quorate_ring::NodeId;
+use quorate_rpc::hello::waiting::{Answer, Request, receive_request, reply};
 use quorate_rpc::hello::{Caller, Class, Hello, HelloError, HelloRefusal, HelloReply, answer, discover, receive_hello};
-use quorate_rpc::kv::NotChanged;
+use quorate_rpc::kv::{Diagnostics, NotChanged};
+use quorate_rpc::login::LoginRefusal;
 use quorate_rpc::net::{Listener, Network, Stream};
+use quorate_rpc::proof::PeerKey;
 use quorate_rpc::tls::{Accepted, Tls};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::membership::join;
@@ -41,8 +45,24 @@ const LOG_EVERY: Duration = Duration::from_secs(30);
 const NEEDS_MAJORITY: &str = "most members must be up with their data: start every node that has its disk; only for \
     disks that are gone for good, see `quorate node recover` and its --lost";
 
+/// The advice for an operator when no node of the configuration has data.
+const NEEDS_INIT: &str = "no node of the configuration has data. If a cluster has run, mount the disks or give --join; \
+    to found a new, empty cluster, run `quorate init`";
+
 /// Callers that are greeted at a time. Further ones wait.
 const CALLERS_MAX: usize = 64;
+
+/// The end of one round of questions.
+enum Round {
+    /// The node founds the cluster with this layout.
+    Founds(Layout),
+    /// The node joins, or is rebuilt, with this layout.
+    Admitted(Layout),
+    /// The node knows of no cluster, and waits for this reason.
+    Alone(String),
+    /// There is a cluster, and the node waits for this reason.
+    Outside(String),
+}
 
 /// A node without a data directory.
 pub(crate) struct Bootstrap<'a> {
@@ -70,7 +90,7 @@ impl Bootstrap<'_> {
                 sleep(ASK_FOUNDERS_EVERY).await;
             }
         };
-        self.answering(ask).await
+        self.answering(ask, None).await
     }
 
     /// Waits until a node started with `--auto` may make its data directory, and returns the layout to begin with. With
@@ -79,47 +99,67 @@ impl Bootstrap<'_> {
     /// # Errors
     /// The cluster refuses the node for good.
     pub(crate) async fn run(&self, seed: Option<&str>, waiting: &watch::Sender<String>) -> Result<Layout, JoinError> {
+        let (tell, mut told) = mpsc::channel(1);
         let ask = async {
-            let (claim, mut logged) = (rand::random(), Instant::now());
+            let (claim, mut logged, mut teller) = (rand::random(), Instant::now(), None);
             // A member may be in a call that will time out. Earlier releases pause up to twice `reconnect_max`.
             let peer = &self.config.peer;
             let listened = Instant::now() + peer.reconnect_max + peer.reconnect_max.max(peer.connect_timeout);
             loop {
                 self.calls.lock().has_listened = Instant::now() > listened;
-                let why = match self.round(seed, claim).await? {
-                    Ok(layout) => return Ok(layout),
-                    Err(why) => why,
+                let (round, is_told) = (self.round(seed, claim, teller.is_some()).await?, teller.is_some());
+                if let Some(stream) = teller {
+                    let _may_have_left = timeout(HELLO_TIMEOUT, reply(stream, &self.answer_to_init(&round))).await;
+                }
+                let why = match round {
+                    Round::Founds(layout) | Round::Admitted(layout) => return Ok(layout),
+                    Round::Alone(why) | Round::Outside(why) => why,
                 };
-                if waiting.send_replace(why.clone()) != why || logged.elapsed() >= LOG_EVERY {
+                if !is_told && (waiting.send_replace(why.clone()) != why || logged.elapsed() >= LOG_EVERY) {
                     logged = Instant::now();
                     tracing::info!(node = %self.config.node.id, why, "the data directory is empty: waiting");
                 }
-                sleep(ASK_EVERY).await;
+                teller = timeout(ASK_EVERY, told.recv()).await.ok().flatten();
             }
         };
-        self.answering(ask).await
+        self.answering(ask, Some(&tell)).await
     }
 
-    /// The layout to begin with, or in words why there is none yet.
-    async fn round(&self, seed: Option<&str>, claim: u64) -> Result<Result<Layout, String>, JoinError> {
+    fn answer_to_init(&self, round: &Round) -> Answer {
+        let me = self.config.node.id;
+        match round {
+            Round::Founds(_) => Answer::Founded(self.config.cluster.id.to_string()),
+            Round::Admitted(_) => Answer::KnowsCluster(format!("{me} has just joined it")),
+            Round::Alone(why) => Answer::Waits(why.clone()),
+            Round::Outside(why) => Answer::KnowsCluster(format!("{me} waits to join it ({why})")),
+        }
+    }
+
+    async fn round(&self, seed: Option<&str>, claim: u64, is_told: bool) -> Result<Round, JoinError> {
         let me = self.config.node.id;
         let (answers, troubles) = self.ask_all().await;
-        let calls = *self.calls.lock();
+        let mut calls = *self.calls.lock();
+        calls.is_told |= is_told;
         let mut members: Vec<&str> = match bootstrap::step(self.first, me, &answers, calls, self.options) {
             Step::Ask(members) => members.iter().map(|node| self.first.members()[node].address.as_str()).collect(),
             _ if seed.is_some() => Vec::new(),
             Step::Called(member) => {
-                return Ok(Err(format!(
+                return Ok(Round::Outside(format!(
                     "{member} calls this node as a member of its cluster, and the configuration does not list it. \
                      Mount the disk, or start this node with --join and the address of {member} to have it rebuilt"
                 )));
             }
             Step::Found(first) => {
-                tracing::info!(node = %me, "no other node has a cluster: founding one");
-                return Ok(Ok(*first));
+                tracing::info!(node = %me, "founding the cluster");
+                return Ok(Round::Founds(*first));
+            }
+            Step::Wait { silent, differing } if silent.is_empty() && differing.is_empty() => {
+                let why =
+                    if calls.is_told { "listening briefly for members of an existing cluster" } else { NEEDS_INIT };
+                return Ok(Round::Alone(why.to_owned()));
             }
             Step::Wait { silent, differing } => {
-                return Ok(Err(why_not_founded(self.first, &silent, &differing, &troubles)));
+                return Ok(Round::Alone(why_not_founded(self.first, &silent, &differing, &troubles)));
             }
         };
         members.extend(seed);
@@ -133,7 +173,7 @@ impl Bootstrap<'_> {
                     let is_rebuilt = layout.is_refilling(me);
                     let how = if is_rebuilt { "rebuilding this node from the others" } else { "joining the cluster" };
                     tracing::info!(node = %me, member, "{how}");
-                    return Ok(Ok(Arc::unwrap_or_clone(layout)));
+                    return Ok(Round::Admitted(Arc::unwrap_or_clone(layout)));
                 }
                 Ok(_) => why = format!("{me} has had another data directory: asking for a new one"),
                 Err(error) if error.is_final() => return Err(error),
@@ -143,7 +183,7 @@ impl Bootstrap<'_> {
                 Err(error) => why = error.in_full(),
             }
         }
-        Ok(Err(why))
+        Ok(Round::Outside(why))
     }
 
     /// Asks the other nodes of the configuration. Returns their answers, and the errors of the nodes that gave none.
@@ -173,13 +213,14 @@ impl Bootstrap<'_> {
         }
     }
 
-    /// Answers other empty nodes while `work` runs, and notes the calls of members. Only the former get an answer.
-    async fn answering<T>(&self, work: impl Future<Output = T>) -> T {
+    /// Answers other empty nodes and operators while `work` runs, and notes the calls of members. The connection of an
+    /// operator who says to found the cluster goes to `tell`.
+    async fn answering<T>(&self, work: impl Future<Output = T>, tell: Option<&mpsc::Sender<Stream>>) -> T {
         let answer_all = async {
             let callers = stream::repeat(()).then(|()| self.listener.accept());
             let greet = |accepted| async move {
                 match accepted {
-                    Ok((stream, _)) => drop(timeout(HELLO_TIMEOUT, self.greet(stream)).await),
+                    Ok((stream, _)) => drop(timeout(HELLO_TIMEOUT, self.greet(stream, tell)).await),
                     Err(_no_descriptor) => sleep(ACCEPT_PAUSE).await,
                 }
             };
@@ -193,15 +234,22 @@ impl Bootstrap<'_> {
         }
     }
 
-    async fn greet(&self, stream: Stream) -> Result<(), HelloError> {
+    async fn greet(&self, stream: Stream, tell: Option<&mpsc::Sender<Stream>>) -> Result<(), HelloError> {
         let (mut stream, shown) = match self.tls {
             Some(tls) => match tls.accept(stream).await? {
                 Accepted::Encrypted(stream, shown) => (stream, shown),
-                Accepted::Plain(_) => return Ok(()),
+                Accepted::Plain(mut stream) => {
+                    let (_, version) = receive_hello(&mut stream).await?;
+                    let refusal = HelloReply::Refused(HelloRefusal::Login(LoginRefusal::NoTls));
+                    return answer(&mut stream, version, &refusal).await;
+                }
             },
             None => (stream, Principal::Anybody),
         };
         let (hello, version) = receive_hello(&mut stream).await?;
+        if let (Class::Waiting, Some(tell)) = (hello.class, tell) {
+            return self.attend(stream, &shown, tell).await;
+        }
         let Some(from) = hello.from else { return Ok(()) };
         let is_that_node = [Principal::Anybody, Principal::Node(from.node)].contains(&shown);
         let reply = match is_for_this_node(self.config, &hello) {
@@ -210,13 +258,42 @@ impl Bootstrap<'_> {
                 return Ok(());
             }
             _ if hello.class != Class::Discovery => return Ok(()),
-            Ok(()) if !is_that_node => {
-                HelloReply::Refused(HelloRefusal::Login(quorate_rpc::login::LoginRefusal::NotThatNode))
-            }
+            Ok(()) if !is_that_node => HelloReply::Refused(HelloRefusal::Login(LoginRefusal::NotThatNode)),
             Ok(()) => HelloReply::Presence(Presence::empty(self.first)),
             Err(refusal) => HelloReply::Refused(refusal),
         };
         answer(&mut stream, version, &reply).await
+    }
+
+    /// Serves an operator. The node has no users yet, so only the certificates of `admin` and of nodes count.
+    async fn attend(
+        &self,
+        mut stream: Stream,
+        shown: &Principal,
+        tell: &mpsc::Sender<Stream>,
+    ) -> Result<(), HelloError> {
+        let cluster = &self.config.cluster;
+        let key = cluster.secret.as_ref().map(|secret| PeerKey::new(cluster.id.as_str(), secret.expose()));
+        let (request, is_proven) = receive_request(&mut stream, rand::random(), key.as_ref()).await?;
+        let now_s = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs());
+        let answer = match (NodeCall::Users.check(shown, self.first, now_s), request) {
+            (Err(_), _) => {
+                Answer::Denied("a node without data accepts only the certificate of admin or of a node".into())
+            }
+            (Ok(()), Request::Diagnostics) => {
+                let diagnostics =
+                    Diagnostics { settings: self.config.render(), reloaded: None, log: crate::log::recent() };
+                Answer::Diagnostics(self.config.node.id, diagnostics)
+            }
+            (Ok(()), Request::Found) if needs_secret(shown) && !is_proven => {
+                Answer::Denied(NotChanged::NotProven.to_string())
+            }
+            (Ok(()), Request::Found) => {
+                let _has_begun_meanwhile = tell.send(stream).await;
+                return Ok(());
+            }
+        };
+        reply(stream, &answer).await
     }
 }
 
@@ -226,9 +303,6 @@ fn why_not_founded(
     differing: &[NodeId],
     troubles: &BTreeMap<NodeId, HelloError>,
 ) -> String {
-    if silent.is_empty() && differing.is_empty() {
-        return "listening briefly for members of an existing cluster".to_owned();
-    }
     let silent = silent.iter().map(|node| match troubles.get(node) {
         Some(HelloError::Io(error)) if quorate_rpc::net::UnknownHost::is_cause_of(error) => format!("{node}: {error}"),
         Some(HelloError::Io(_)) | None => format!("{node} does not answer at {}", first.members()[node].address),
@@ -237,5 +311,5 @@ fn why_not_founded(
     let regions = if first.regions().is_empty() { "" } else { " (each founder must list the regions of all)" };
     let differing = differing.iter().map(|node| format!("{node} has other [cluster] or [[bucket]] sections{regions}"));
     let reasons: Vec<String> = silent.chain(differing).collect();
-    format!("a cluster is founded only when all its nodes answer and agree; {}", reasons.join("; "))
+    format!("`quorate init` founds a cluster only when all its nodes answer and agree; {}", reasons.join("; "))
 }

@@ -119,8 +119,15 @@ pub(crate) fn compare_file(server: &Server) {
         );
     }
     for bucket in server.config.declared_buckets() {
-        let wanted = server.config.regions.spec(bucket);
+        let mut wanted = server.config.regions.spec(bucket);
         let known = layout.buckets().get(&bucket.id).map(|known| layout.regions().spec(known));
+        // The file may be from when the cluster was smaller. The advice must not drop copies.
+        if let Some(known) = &known
+            && wanted.copies.is_none()
+            && wanted.properties.replicas <= layout.wanted_copies(&known.properties)
+        {
+            (wanted.properties.replicas, wanted.copies) = (known.properties.replicas, known.copies.clone());
+        }
         if known.as_ref() == Some(&wanted) {
             continue;
         }

@@ -1,4 +1,4 @@
-//! Split brain: the signs that a second cluster has this one's name, or that this node could found one.
+//! Split brain: the signs that a second cluster has this one's name.
 
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 use prometheus_client::encoding::text::encode_registry;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use quorate_protocol::membership::bootstrap;
 use quorate_ring::NodeId;
 use quorate_rpc::hello::HelloRefusal;
 use tokio::time::Instant;
@@ -17,19 +16,13 @@ use crate::node::Server;
 /// How long a meeting with another cluster counts, in addition to the pauses between two calls of a peer.
 const COUNTS_FOR: Duration = Duration::from_secs(10);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct SplitBrain {
-    /// Whether the command of this process may found a cluster if it finds no data directory.
-    may_found: bool,
     /// The time until which the last meeting with another cluster counts.
     met_until: Mutex<Option<Instant>>,
 }
 
 impl SplitBrain {
-    pub(crate) fn new(may_found: bool) -> Self {
-        Self { may_found, met_until: Mutex::default() }
-    }
-
     fn has_met(&self) -> bool {
         self.met_until.lock().is_some_and(|until| Instant::now() < until)
     }
@@ -48,14 +41,11 @@ pub(crate) fn note_refusal(server: &Server, peer: NodeId, refusal: &HelloRefusal
 }
 
 /// Renders the split-brain metrics in Prometheus' text format, without the last line.
-pub(crate) fn render(Server { split_brain, config, node, .. }: &Server) -> String {
-    let listed = config.cluster.nodes.iter().map(|it| it.id).collect();
-    let is_outgrown = split_brain.may_found && bootstrap::is_outgrown(&listed, &node.layout());
+pub(crate) fn render(Server { split_brain, node, .. }: &Server) -> String {
     let is_provisional = node.identity.is_provisional();
     let (mut text, mut registry) = (String::new(), Registry::with_prefix("quorate"));
     for (name, help, holds) in [
         ("second_cluster_met", "1 while this node meets another cluster with the same name", split_brain.has_met()),
-        ("configuration_outgrown", "1 if this node could found a second cluster after losing its disk", is_outgrown),
         ("provisional", "1 while this node has restarted alone, and serves only weak levels", is_provisional),
     ] {
         let gauge = Gauge::<u64, AtomicU64>::default();

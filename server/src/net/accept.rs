@@ -163,12 +163,12 @@ async fn greet(
             });
         }
     };
+    if matches!(hello.class, Class::Discovery | Class::Waiting) {
+        let has_met = from.is_some_and(|from| server.node.storage.peers.incarnation(from).is_some());
+        let presence = Presence::of(&server.node.layout(), identity::has_served(server), has_met);
+        return answer(stream, version, &HelloReply::Presence(presence)).await.map(|()| None);
+    }
     if let Some(from) = from {
-        if hello.class == Class::Discovery {
-            let has_met = server.node.storage.peers.incarnation(from).is_some();
-            let presence = Presence::of(&server.node.layout(), identity::has_served(server), has_met);
-            return answer(stream, version, &HelloReply::Presence(presence)).await.map(|()| None);
-        }
         let incarnation = greet_node(server, (&hello, version), from, stream, permit).await?;
         return Ok(Some(Served::Node { node: from, incarnation, version }));
     }
@@ -291,7 +291,7 @@ pub(crate) fn is_for_this_node(config: &Config, hello: &Hello) -> Result<(), Hel
 fn check(server: &Server, hello: &Hello, version: ProtocolVersion) -> Result<Option<NodeId>, HelloRefusal> {
     is_for_this_node(&server.config, hello)?;
     match (hello.class, hello.from) {
-        (Class::Client | Class::Operator, None) => Ok(None),
+        (Class::Client | Class::Operator | Class::Waiting, None) => Ok(None),
         (Class::Admin, None) if server.faults_enabled => Ok(None),
         (Class::Admin, None) => Err(HelloRefusal::FaultsDisabled),
         (Class::Discovery, Some(from)) => Ok(Some(from.node)),
@@ -305,7 +305,7 @@ fn check(server: &Server, hello: &Hello, version: ProtocolVersion) -> Result<Opt
             Ok(()) | Err(HelloRefusal::FormerMember { .. }) => Ok(Some(from.node)),
             Err(refusal) => Err(refusal),
         },
-        (Class::Client | Class::Admin | Class::Operator, Some(_))
+        (Class::Client | Class::Admin | Class::Operator | Class::Waiting, Some(_))
         | (Class::Peer | Class::Bulk | Class::Discovery, None) => Err(HelloRefusal::Malformed),
     }
 }

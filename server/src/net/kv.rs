@@ -264,7 +264,11 @@ impl KeyValue for KvService {
     }
 
     async fn topology(self, _: Context) -> Topology {
-        layout::topology(&self.server)
+        let mut topology = layout::topology(&self.server);
+        // An earlier client then guesses wrongly only where an even ring differs, and any node serves it there.
+        let headroom = &mut topology.ring.headroom;
+        *headroom = headroom.evened(headroom.is_even() && self.version.places_evenly());
+        topology
     }
 
     async fn status(self, _: Context) -> Status {
@@ -394,6 +398,10 @@ fn replica_count(layout: &Layout, me: NodeId) -> u64 {
 fn status(server: &Server) -> Status {
     let records = server.store.properties().into_iter().find(|(name, _)| *name == "estimated_records");
     let (moved, moved_in_ms) = server.healing.moved();
+    // A sync leaves out undecided keys, so it is only as recent as the last try to finish each of them.
+    let untried_ms = server.node.undecided().untried_since().map(|since| progress::ms_since(server, since));
+    let mut peers = progress::peers(server);
+    peers.iter_mut().for_each(|peer| peer.compared_ms = peer.compared_ms.map(|ms| ms.max(untried_ms.unwrap_or(0))));
     Status {
         node: server.node.me(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -407,7 +415,7 @@ fn status(server: &Server) -> Status {
         records_deleted: server.node.storage.with_trees(MerkleTrees::all_deleted),
         disk_bytes: server.store.disk_bytes().unwrap_or(0),
         requests_in_flight: server.node.in_flight.count() as u64,
-        peers: progress::peers(server),
+        peers,
         refusal: server.node.identity.refusal(),
         bug: server.node.options().defect.map(|bug| bug.name().to_owned()),
         wall_ms: server.node.env.clock.wall_ms(),

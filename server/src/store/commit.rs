@@ -335,7 +335,7 @@ fn with_writes(shared: &Shared, engine: &Engine, writes: &[&Entry], mut changes:
             | Change::Layout { .. }
             | Change::Purged { .. }
             | Change::Copy { .. }
-            | Change::Scrub { .. } => {
+            | Change::Note { .. } => {
                 let (key, value) = write.change.own().expect("what the node knows of itself");
                 changes.put_cf(&engine.meta(), key, value);
             }
@@ -390,7 +390,7 @@ fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
         | Change::FillIndex(_)
         | Change::SweepNames(_)
         | Change::ClearIndex
-        | Change::Scrub { .. }
+        | Change::Note { .. }
         | Change::Copy { .. }
         | Change::Peer { .. }
         | Change::Layout { .. }

@@ -25,6 +25,7 @@ use serde::Serialize;
 
 use super::commit::garbage::RECORD_BYTES;
 use super::commit::queue::Change;
+use super::engine::{ABSENCES_KEY, SCRUB_KEY};
 use super::records::{encoding, pages};
 use super::repair::index;
 use super::{Durability, Shared, Store, StoreError};
@@ -185,6 +186,10 @@ impl Disk for SharedStore {
         Store::position(self)
     }
 
+    fn absences(&self) -> Vec<(NodeId, u64)> {
+        self.note(ABSENCES_KEY).unwrap_or_default()
+    }
+
     fn state(&self) -> DiskState {
         let (space, reserve) = (self.space(), &self.shared.reserve);
         DiskState {
@@ -336,7 +341,8 @@ impl Tables for &Shared {
             Write::Log(part, write) => Change::Log { part, write: write.clone() },
             Write::Logged(key) => Change::Logged(key.clone()),
             Write::Traces(write) => Change::Traces(write.clone()),
-            Write::Scrub(cursor) => Change::Scrub { value: encode(&cursor) },
+            Write::Scrub(cursor) => Change::Note { key: SCRUB_KEY, value: encode(&cursor) },
+            Write::Absences(absences) => Change::Note { key: ABSENCES_KEY, value: encode(&absences) },
             Write::Wipe(parts) => Change::Wipe { parts: parts.to_vec(), since: self.database.damages.names() },
         })
     }

@@ -168,6 +168,10 @@ impl Disk for Handle {
         self.with(|node, _| node.disk.position())
     }
 
+    fn absences(&self) -> Vec<(NodeId, u64)> {
+        self.with(|node, _| node.disk.durable().absences.clone())
+    }
+
     fn state(&self) -> DiskState {
         let (is_full, is_short_of_space) = self.with(|node, _| (node.disk.is_full, node.disk.is_at_reserve));
         DiskState { room_bytes: (is_full || is_short_of_space).then_some(0), is_short_of_space, times_damaged: 0 }

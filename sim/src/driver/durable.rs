@@ -69,6 +69,7 @@ impl Node {
                 | Change::Log(_)
                 | Change::Logged(..)
                 | Change::Scrub(_)
+                | Change::Absences(_)
                 | Change::Tree(..)
                 | Change::Checkpoint(_) => {}
             }

@@ -124,6 +124,7 @@ impl Tables for DiskHost<'_> {
             Write::Log(_, write) | Write::Traces(write) => Change::Log(write.clone()),
             Write::Logged(key) => Change::Logged(Key::of(key), WriteSeq(self.disk.queue().last().0 + 1)),
             Write::Scrub(cursor) => Change::Scrub(cursor),
+            Write::Absences(absences) => Change::Absences(absences.to_vec()),
             Write::Tree(_) => return Ok(self.disk.queue().last()),
             Write::Wipe(parts) => {
                 self.admit()?;

@@ -129,8 +129,9 @@ impl World {
         callers.filter(move |caller| !self.network.is_cut(Address::Node(*caller), Address::Node(node)))
     }
 
+    /// The operator is careless, and tells every empty node to found a cluster.
     fn calls(&self, node: NodeId, first: &Layout) -> Calls {
-        let mut calls = Calls { has_listened: true, ..Calls::default() };
+        let mut calls = Calls { has_listened: true, is_told: true, unlisted: None };
         self.callers(node).for_each(|caller| calls.hear(first, caller));
         calls
     }

@@ -5,7 +5,8 @@
 //!
 //! **Checks.**
 //! - After each death, every partition gets three live copies again, and all live members have their share.
-//! - Only a member that was out of reach for `heal_after` is drained, and none while two are down.
+//! - Only a member that was out of reach for `heal_after` is drained, and none that soon while two are down.
+//! - A member that keeps crashing is drained, and so is one that dies while the others keep restarting.
 //! - A drain by the operator stays.
 //! - Each survivor can restart.
 
@@ -38,14 +39,20 @@ const SURVIVORS: usize = 4;
 #[derive(Clone, Copy, Debug)]
 enum Disturbance {
     None,
-    /// A node crashes and starts again and again.
+    /// A node crashes again and again, and stays up in between.
     Flapping,
+    /// A node keeps crashing soon after its start, until it is drained.
+    CrashLoop,
+    /// A node is down, and the others restart more often than `heal_after`, until the node is drained.
+    Restarts,
     /// One node does not hear another.
     OneWayCut,
     /// A node is cut off, is replaced, and returns. A client stays with it, so it alone has some writes.
     Absence,
     /// Two nodes are down at the same time.
     DoubleOutage,
+    /// Two nodes are down until both are drained.
+    LongOutage,
     /// The operator drains a node for a while.
     Maintenance,
 }
@@ -83,16 +90,31 @@ impl World {
 
     /// Plays one disturbance. It may go on until the next death.
     fn disturb(&mut self, [node, other]: [NodeId; 2], random: &mut Random) -> Option<Violation> {
-        use Disturbance::{Absence, DoubleOutage, Flapping, Maintenance, OneWayCut};
+        use Disturbance::{Absence, CrashLoop, DoubleOutage, Flapping, LongOutage, Maintenance, OneWayCut, Restarts};
         let (begin, episode) = (self.now, Episode(u32::try_from(self.away().len()).expect("few nodes") + 1));
         let end = begin.after(LONG_MICROS);
         let plan = |world: &mut Self, at, kind, fault| world.plan(at, kind, Strike { episode, fault });
         let kinds = [Disturbance::None, Disturbance::None, Flapping, OneWayCut, Absence, DoubleOutage, Maintenance];
-        match random.pick(&kinds) {
+        match random.pick(&[&kinds[..], &[CrashLoop, Restarts, LongOutage]].concat()) {
             Disturbance::None => {}
+            CrashLoop => {
+                return self.until_drained(&[node], |world| {
+                    world.strike_twice(&[node], HEAL_AFTER_MICROS / 5, Fault::Start, Fault::Crash);
+                    world.run_until(world.now.after(HEAL_AFTER_MICROS / 2));
+                });
+            }
+            Restarts => {
+                return self.until_drained(&[node], |world| {
+                    world.strike_twice(&Vec::from_iter(world.up()), 0, Fault::Crash, Fault::Start);
+                    world.run_until(world.now.after(HEAL_AFTER_MICROS * 4 / 5));
+                });
+            }
+            LongOutage => {
+                return self.until_drained(&[node, other], |world| world.run_until(world.now.after(HEARTBEAT_MICROS)));
+            }
             Flapping => {
-                for round in 0..4 {
-                    let at = begin.after(round * HEAL_AFTER_MICROS);
+                for round in 0..2 {
+                    let at = begin.after(round * 2 * HEAL_AFTER_MICROS);
                     plan(self, at, FaultKind::Crash, Fault::Crash(node));
                     plan(self, at.after(random.below(HEAL_AFTER_MICROS / 3)), FaultKind::Crash, Fault::Start(node));
                 }
@@ -131,6 +153,39 @@ impl World {
             }
         }
         None
+    }
+
+    /// Crashes some nodes, repeats `meanwhile` until healing has drained them, and starts them again.
+    fn until_drained(&mut self, nodes: &[NodeId], meanwhile: impl Fn(&mut Self)) -> Option<Violation> {
+        // An earlier disturbance may still be going on.
+        self.run_until(self.now.after(LONG_MICROS));
+        self.may_be_drained.extend(nodes);
+        self.strike_each(nodes, Fault::Crash);
+        let end = self.now.after(WITHIN_MICROS);
+        while let Some(node) = nodes.iter().find(|node| !self.layout().is_drained_by_healing(**node)) {
+            if self.now >= end {
+                let words = format!("after {} s, {node} is not drained", WITHIN_MICROS / 1_000_000);
+                return Some(Violation::new("not-replaced", words));
+            }
+            meanwhile(self);
+        }
+        self.strike_each(nodes, Fault::Start);
+        let lacks_share =
+            |world: &Self| nodes.iter().find(|node| world.layout().is_drained_by_healing(**node)).copied();
+        self.until("not-replaced", |world| lacks_share(world).map(|node| format!("{node} lacks its share")))
+    }
+
+    /// Strikes each node with one fault, and `micros` later with another.
+    fn strike_twice(&mut self, nodes: &[NodeId], micros: u64, first: fn(NodeId) -> Fault, then: fn(NodeId) -> Fault) {
+        self.strike_each(nodes, first);
+        self.run_until(self.now.after(micros));
+        self.strike_each(nodes, then);
+    }
+
+    fn strike_each(&mut self, nodes: &[NodeId], fault: fn(NodeId) -> Fault) {
+        for node in nodes {
+            self.strike(FaultKind::Crash, &Strike { episode: Episode(0), fault: fault(*node) });
+        }
     }
 
     /// Asks for a change until the layout has it.

@@ -107,7 +107,7 @@ def test_a_prefix_stands_in_for_one_bucket_too_many(tmp_path):
         shop.edit(1, "replicas = 0", "replicas = 1")
         shop.edit(1, "[node]", "".join(f'[[bucket]]\nname = "b{it}"\n' for it in range(255)) + "[node]")
         shop.start(1, "--auto")
-        shop.until_ready()
+        shop.found()
         shop.refuses("bucket create key", "buckets already, and no more")
         shop.fill("default")
 
@@ -133,7 +133,7 @@ def test_a_wrong_name_of_a_peer_is_corrected(tmp_path, size):
             shop.edit(node, wrong, shop.address(3))
         for node in nodes:
             shop.start(node, "--auto")
-        shop.until_ready()
+        shop.found()
         shop.fill("default")
 
 

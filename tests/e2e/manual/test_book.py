@@ -42,6 +42,7 @@ WITH_A_DEMO = [
 ALONE = [
     "bug-catalogue.md",
     "configuration.md",
+    "grow.md",
     "model-checking.md",
     "regions.md",
     "run-nodes.md",
@@ -134,7 +135,7 @@ def test_a_page_goes_as_it_says(name, home, network):
     replace = {"127.0.0.": network, **INSTEAD.get(name, {})}
     if name == "configuration.md":
         (home / "quorate.toml").write_text(read("configuration.toml").replace("127.0.0.", network))
-    type_page(name, home, {"TMPDIR": str(home)}, replace)
+    type_page(name, home, {"TMPDIR": str(home), "XDG_DATA_HOME": str(home)}, replace)
 
 
 @pytest.mark.parametrize("name", PAGES)

@@ -68,7 +68,7 @@ FAULTS = [
     ("RegionLags", r"quorate_region_lag_seconds", steady(90)),
     ("ComparisonLate", r'quorate_peer_compared_seconds\{.*"n1",peer="n2"', f"0+60x{MINUTES}"),
     ("ComparisonMissing", r'quorate_peer_compared_seconds\{.*"n1",peer="n2"', None),
-    ("ConfigurationOutgrown", r'quorate_configuration_outgrown\{.*"n1"', steady(1)),
+    ("HealingWaits", r'quorate_healing_waits\{.*"n1",reason="off"', steady(1)),
     ("Overloaded", r'quorate_overloaded_total\{.*"n1"', RISING),
     ("SlowRequests", r'quorate_request_duration_seconds_bucket.*"loaded",le="0.01"', steady(0)),
     ("SlowDisk", r'quorate_commit_duration_seconds_bucket.*"loaded",le="0.01"', steady(0)),

@@ -1,6 +1,8 @@
 """A cluster replaces the copies of a node that stays dead, and says why when it does not."""
 
 import contextlib
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 from conftest import eventually
 from nodes import Nodes
@@ -23,7 +25,7 @@ def cluster_of(home, count):
 
 def until_healing(nodes, node, state, words=""):
     def line():
-        lines = nodes.json("status")["healing"]
+        lines = nodes.json("status", code=None)["healing"]
         return [it for it in lines if (it["node"], it["state"]) == (node, state) and words in it["message"]]
 
     return eventually(line)[0]["message"]
@@ -52,6 +54,8 @@ def test_nodes_die_one_after_the_other_and_a_survivor_restarts(tmp_path):
         nodes.run("backup", "create", "backups")
         nodes.kill(3)
         until_healing(nodes, "n3", "waits", "no other node is free")
+        waits = 'quorate_healing_waits{reason="too_few_nodes"}'
+        eventually(lambda: nodes.metric(waits, 1) + nodes.metric(waits, 2))
         assert_all_are_read(nodes)
 
 
@@ -81,17 +85,39 @@ def test_a_node_that_returns_hands_over_its_writes_and_gets_its_share_back(tmp_p
         assert "the others copy its keys" in nodes.log(1)
 
 
+def test_two_copies_heal_although_the_dead_node_has_left_keys_undecided(tmp_path):
+    with cluster_of(tmp_path, 4) as nodes, ThreadPoolExecutor(KEYS) as pool:
+        nodes.run("bucket", "create", "pairs", "--replicas", "2", "--level", "linearizable")
+        stop, answered = threading.Event(), set()
+
+        def write(key):
+            while not stop.is_set():
+                if nodes.http("PUT", f"/v1/kv/pairs/k{key}", data="v").ok:
+                    answered.add(key)
+
+        writers = [pool.submit(write, key) for key in range(KEYS)]
+        try:
+            eventually(lambda: len(answered) == KEYS)
+            nodes.kill(4)
+        finally:
+            stop.set()
+        assert [writer.result() for writer in writers] == [None] * KEYS
+        nodes.run("node", "heal-after", "2s")
+        until_healing(nodes, "n4", "replaced")
+        eventually(lambda: all(nodes.http("GET", f"/v1/kv/pairs/k{key}").text == "v" for key in range(KEYS)))
+
+
 def test_status_names_the_buckets_that_healing_cannot_make_whole(tmp_path):
     with cluster_of(tmp_path, 4) as nodes:
         nodes.run("bucket", "create", "pairs", "--replicas", "2")
         nodes.run("node", "heal-after", "2s")
         nodes.kill(4)
         until_healing(nodes, "n4", "replaced", "`quorum` waits too: bucket pairs")
-        assert nodes.json("status")["safety"]["health"] == "unavailable"
+        assert nodes.json("status", code=6)["safety"]["health"] == "unavailable"
         nodes.start(4)
         eventually(lambda: nodes.json("node", "list")["nodes"][3]["partitions"] >= 10)
         nodes.run("bucket", "create", "singles", "--replicas", "1")
-        eventually(lambda: nodes.json("status")["safety"]["health"] == "healthy")
+        eventually(lambda: nodes.json("status", code=None)["safety"]["health"] == "healthy")
         nodes.kill(4)
         assert "node recover --lost n4" in until_healing(nodes, "n4", "replaced", "or moved: bucket singles")
 

@@ -13,8 +13,6 @@ def grown(tmp_path):
         shop.join(2), shop.join(3)
         shop.do("bucket set default --replicas 3")
         eventually(lambda: shop.json("status")["partitions_moving"] == 0)
-        [warning] = shop.json("status")["warnings"]
-        assert warning.startswith("n1 lists too few members")
         shop.lose(1)
         yield shop
         shop.move_away(1) if (shop.home / "n1").exists() else shop.kill(1)
@@ -26,13 +24,14 @@ def grown(tmp_path):
 def test_it_founds_nothing_while_members_call_it(grown):
     grown.start(1, "--auto", "--set=peer.reconnect_max=5s")
     grown.logs(1, "calls this node as a member of its cluster")
+    grown.refuses("init", "there is a cluster already", node=1)
     assert not grown.is_ready(1)
 
 
 def test_both_clusters_raise_an_alert_if_no_member_could_call(grown):
     grown.kill(2), grown.kill(3)
     grown.start(1, "--auto")
-    grown.until_ready()
+    grown.found()
     for node in 2, 3:
         grown.start(node)
     for node in 1, 2:

@@ -1,10 +1,11 @@
-"""`--auto` founds, joins and rebuilds; `/readyz` and `node ok-to-stop` make restarts in turn safe."""
+"""`init` founds, `--auto` joins and rebuilds; `/readyz` and `node ok-to-stop` make restarts in turn safe."""
 
 import contextlib
 import os
 import shutil
 import socket
 import subprocess
+import tarfile
 
 import requests
 
@@ -16,7 +17,7 @@ from resp import PATIENCE
 def founded(nodes):
     for node in 1, 2, 3:
         nodes.start(node, "--auto")
-    eventually(lambda: all(map(nodes.is_ready, (1, 2, 3))))
+    nodes.found()
 
 
 def waits_because(nodes, node, why):
@@ -40,7 +41,7 @@ def test_a_node_that_waits_leaves_no_client_hanging(tmp_path):
                 assert client.recv(1) == b""
         command = [os.environ["QUORATE"], "status", "--cluster", f"{nodes.host(1)}:7400"]
         status = subprocess.run(command, capture_output=True, text=True, check=False)
-        assert status.returncode != 0 and "waits to found or join" in " ".join(status.stderr.split())
+        assert status.returncode != 0 and "waits to join, or for `quorate init`" in " ".join(status.stderr.split())
 
 
 def test_a_cluster_is_founded_once_all_its_nodes_answer_and_others_join_it(tmp_path):
@@ -48,22 +49,52 @@ def test_a_cluster_is_founded_once_all_its_nodes_answer_and_others_join_it(tmp_p
         nodes.start(1, "--auto", "--set", "node.id=shop-1")
         nodes.start(2, "--auto")
         waits_because(nodes, 1, "n3 does not answer")
+        assert "n3 does not answer" in nodes.run("init", node=1, timeout="1s", code=6)
         nodes.stop(2)
         nodes.start(2, "--auto")
         nodes.start(3, "--auto")
-        nodes.until_ready()
+        nodes.run("init", node=1, login={"AUTHORITY": nodes.authority}, code=10)
+        waits_because(nodes, 1, "run `quorate init`")
+        assert nodes.json("init")["nodes"] == ["n1", "n2", "n3"]
+        assert "there is a cluster already" in nodes.run("init", code=2)
         assert nodes.json("upgrade", "status")["finalized"]
         nodes.run("put", "key", "value", "--level", "all")
 
         nodes.run("cert", f"shop-4={nodes.host(4)}")
         nodes.configure(4, [4])
         nodes.start(4, "--auto")
-        assert nodes.ended(4) == 2 and "lists no other node" in " ".join(nodes.log(4).split())
+        waits_because(nodes, 4, "give --join")
+        nodes.stop(4)
         nodes.configure(4, [2, 4])
         nodes.start(4, "--auto")
         nodes.until_ready()
         assert nodes.run("get", "key", "--level", "all", node=4) == "value"
         assert [member["node"] for member in nodes.json("node", "list")["nodes"]] == ["n1", "n2", "n3", "n4"]
+
+
+def test_nodes_that_start_without_their_volumes_wait_and_give_a_support_bundle(tmp_path):
+    with Nodes(tmp_path, tls=False) as nodes:
+        nodes.run("put", "key", "value", "--level", "all")
+        for node in 1, 2, 3:
+            nodes.stop(node)
+            (tmp_path / f"n{node}").rename(tmp_path / f"volume{node}")
+        for node in 1, 2, 3:
+            nodes.start(node, "--auto", "--set=peer.reconnect_max=100ms", "--set=peer.connect_timeout=500ms")
+        for node in 1, 2, 3:
+            waits_because(nodes, node, "mount the disks")
+        nodes.run("get", "key", timeout="3s", code=6)
+        nodes.run("support-bundle", "bundle.tar.gz", timeout="3s")
+        with tarfile.open(tmp_path / "bundle.tar.gz") as bundle:
+            assert b"mount the disks" in bundle.extractfile("quorate-support/n2/log.txt").read()
+        for node in 1, 2, 3:
+            assert not (tmp_path / f"n{node}/identity").exists()
+            nodes.stop(node)
+        for node in 1, 2, 3:
+            shutil.rmtree(tmp_path / f"n{node}", ignore_errors=True)
+            (tmp_path / f"volume{node}").rename(tmp_path / f"n{node}")
+            nodes.start(node, "--auto")
+        nodes.until_ready()
+        assert nodes.run("get", "key", "--level", "all") == "value"
 
 
 def test_every_node_loses_its_disk_in_turn_and_nothing_is_lost(tmp_path):

@@ -99,7 +99,7 @@ def test_a_user_runs_a_node_without_a_file(machine):
 
 
 def test_the_unit_runs_a_node_from_its_first_start_to_the_purge(machine):
-    certificates, install, first_start, join = blocks("On real machines")
+    certificates, install, first_start, init, join = blocks("On real machines")
     upgrade, purge = blocks("Upgrade and remove")
     machine(certificates + install + "systemd-analyze verify --man=no quorate.service")
     assert machine.unit("ActiveState") == "inactive"
@@ -111,7 +111,7 @@ def test_the_unit_runs_a_node_from_its_first_start_to_the_purge(machine):
                 --set tls.directory=tls
         done""")
 
-    machine(first_start)
+    machine(first_start + init)
     eventually(lambda: machine.run(ADMIN + "quorate put greeting hello --level all").returncode == 0)
     assert machine("stat -c '%U %a' /var/lib/quorate") == "quorate 700"
 

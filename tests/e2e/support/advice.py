@@ -35,7 +35,8 @@ class Shop(Nodes):
             for node in range(1, size + 1):
                 self.configure(node, range(1, size + 1))
                 self.start(node, "--auto")
-            self.until_ready()
+            if size:
+                self.found("--config", "n1.toml")
             if filled:
                 self.fill("default")
         except BaseException:

@@ -73,6 +73,11 @@ class Nodes(Launcher):
 
         eventually(lambda: all(map(is_ready, self.processes)))
 
+    def found(self, *options):
+        """Tells the nodes, which wait with `--auto`, to found their cluster."""
+        self.run("init", *options, node=min(self.processes), timeout="60s")
+        self.until_ready()
+
     def metric(self, name, node=1):
         """The sum of all samples that begin so."""
         text = requests.get(f"http://{self.host(node)}:9400/metrics").text
@@ -84,9 +89,9 @@ class Nodes(Launcher):
         ours = {"CLUSTER": seeds, **(admin if login is None else login)}
         return {**os.environ, **{f"QUORATE_{name}": value for name, value in ours.items()}}
 
-    def run(self, *words, code=0, login=None, node=None, stdin="", binary=None):
+    def run(self, *words, code=0, login=None, node=None, stdin="", binary=None, timeout="20s"):
         """Runs a command that must end with `code`, unless that is None. Returns all that it has printed."""
-        command = [binary or os.environ["QUORATE"], "--timeout", "20s", *map(str, words)]
+        command = [binary or os.environ["QUORATE"], "--timeout", timeout, *map(str, words)]
         options = {"cwd": self.home, "env": self.environment(login, node), "input": stdin, "timeout": 2 * PATIENCE}
         ran = subprocess.run(command, capture_output=True, text=True, **options)
         assert code in (None, ran.returncode), f"{words} ended with {ran.returncode}: {ran.stdout}{ran.stderr}"

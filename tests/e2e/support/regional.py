@@ -29,7 +29,7 @@ def regional(home):
             listeners = f"--set=redis.listeners=quorum={nodes.host(node)}:6380,each_quorum={nodes.host(node)}:6381"
             nodes.configure(node, REGIONS)
             nodes.start(node, "--auto", listeners, *faults, *settings(nodes))
-        nodes.until_ready()
+        nodes.found()
         yield nodes
 
 

@@ -11,8 +11,6 @@ use quorate_protocol::{BucketProperties, Options};
 use quorate_ring::NodeId;
 use serde::Serialize;
 
-use crate::output::json;
-
 /// A disk that was damaged this often since its node started counts as failing.
 const FAILING_FROM: u32 = 3;
 
@@ -107,16 +105,12 @@ fn why(node: NodeId, obstacle: &Obstacle) -> String {
     match obstacle {
         Obstacle::Off => format!("self-healing is off. `quorate node heal-after 30m` turns it on; {by_hand}"),
         Obstacle::Paused => "rebalancing is paused until `quorate node resume`".to_owned(),
-        Obstacle::ManyDown(down) => format!(
-            "too many nodes are down at once ({}), so the network may be at fault. {by_hand}",
-            json::nodes(down.iter().copied()).join(", ")
-        ),
         Obstacle::TooFewNodes => format!("no other node is free to take them. Start {node}, or add a node"),
         Obstacle::Region(region) => {
             format!("no other node of region {region} is free to take them. Start {node}, or add a node there")
         }
         Obstacle::Zone(zone) => {
-            format!("it is the last node of zone {zone}, so keys would lie in fewer zones. Add a node there; {by_hand}")
+            format!("no other node of zone {zone} is up, so keys would lie in fewer zones. Add a node there; {by_hand}")
         }
         Obstacle::NoRoom { taker, needed_bytes, room_bytes } => format!(
             "{taker} would need {} more of its disk, and has {} left. Free space there, or add a node",

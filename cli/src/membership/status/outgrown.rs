@@ -1,15 +1,42 @@
-//! The warning of `status` for a cluster that has too few partitions to fill its nodes evenly.
+//! The warnings of `status` for nodes that fill unevenly: for want of partitions, or in a zone that is too small.
 
 use std::collections::BTreeMap;
 
 use quorate_protocol::membership::layout::Regions;
-use quorate_ring::{Member, Partitions, PlacementTable, Ring};
+use quorate_ring::{Member, Partitions, PlacementTable, Ring, Zone};
+
+use crate::output::json;
 
 /// How much of its share the fullest node may hold without a warning.
 const FULLEST_MAX: f64 = 1.15;
 
 /// The copies of partitions that each node needs to fill evenly.
 const COPIES_MIN: usize = 32;
+
+/// From this multiple of their share on, the nodes of a small zone get a warning. Zones of 2, 2 and 1 nodes reach 1.67.
+const ZONE_FROM: f64 = 2.0;
+
+/// Warns of each zone whose nodes get far more copies than the other nodes of their region, as a mistyped zone does.
+pub(super) fn small_zones(ring: &Ring, regions: &Regions, table: &PlacementTable) -> Vec<String> {
+    let per_weight = |members: &[&Member]| {
+        let copies: usize = members.iter().map(|it| table.load(it.id)).sum();
+        copies as f64 / members.iter().map(|it| f64::from(it.weight.get())).sum::<f64>()
+    };
+    let mut zones = BTreeMap::<_, Vec<&Member>>::new();
+    ring.members().iter().for_each(|it| zones.entry((regions.of(it.id), &it.zone)).or_default().push(it));
+    let warning = |((region, zone), members): ((_, &Option<Zone>), Vec<&Member>)| {
+        let all = Vec::from_iter(ring.members().iter().filter(|it| regions.of(it.id) == region));
+        let (zone, ratio) = (zone.as_ref()?, per_weight(&members) / per_weight(&all));
+        let (first, names) = (members[0].id, json::nodes(members.iter().map(|it| it.id)).join(", "));
+        (ratio >= ZONE_FROM).then(|| {
+            format!(
+                "zone {zone} has only {names}, and so {ratio:.1} times its share of the keys. Add nodes there, or \
+                 correct the name with `quorate node move-zone {first} ZONE`"
+            )
+        })
+    };
+    zones.into_iter().filter_map(warning).collect()
+}
 
 /// Warns if the ring gives some node too many copies of the partitions in `table`.
 pub(super) fn warning(ring: &Ring, regions: &Regions, table: &PlacementTable) -> Option<String> {
@@ -54,6 +81,19 @@ mod tests {
         let spec = RingSpec::new(RingEpoch(1), partitions.expect("a power of two"), members);
         let ring = Ring::new(spec, [3]).expect("enough members");
         warning(&ring, &Regions::default(), ring.table(3).expect("it was computed"))
+    }
+
+    #[test]
+    fn a_mistyped_zone_is_named() {
+        let warned = |zones: &str| {
+            let member =
+                |(zone, id): (char, u64)| Member::in_zone(NodeId(id), zone.to_string().parse().expect("a name"));
+            let spec = RingSpec::new(RingEpoch(1), Partitions::default(), zones.chars().zip(1..).map(member).collect());
+            let ring = Ring::new(spec, [3]).expect("enough members");
+            small_zones(&ring, &Regions::default(), ring.table(3).expect("it was computed")).concat()
+        };
+        assert!(warned("aaabbbB").starts_with("zone B has only n7, and so 2.3 times its share"));
+        assert_eq!(["aaabbb", "aabbc", "aaabbbccc"].map(warned).concat(), "");
     }
 
     #[test]

@@ -3,9 +3,10 @@
 //! A copy counts only if both the nodes and this command reach it. A cut between two nodes is invisible from outside,
 //! and the nodes take seconds to notice that a peer stands still.
 
-use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::ValueEnum;
+use quorate_protocol::BucketProperties;
 use quorate_protocol::membership::layout::{Health, Layout, Safety};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::Status;
@@ -30,13 +31,36 @@ impl FailOn {
     }
 }
 
-/// Returns the safety through the node that can serve the most, since a client turns to another node when one refuses.
-/// The `silent` nodes were asked, and have not answered.
-pub(super) fn best(layout: &Layout, statuses: &[Status], silent: &[NodeId]) -> Option<Safety> {
-    let refuses = |node: NodeId| statuses.iter().any(|status| status.node == node && status.refusal.is_some());
-    let through = |status: &Status| {
-        let reaches = |node| node == status.node || status.peers.iter().any(|peer| peer.node == node && peer.up);
-        layout.safety(|node| status.refusal.is_none() && reaches(node) && !refuses(node) && !silent.contains(&node))
+/// Returns the safety over the links that the nodes report, or `None` without a report. The `silent` nodes were asked,
+/// and have not answered. A node that was not asked is taken to have the links of one that was, and reaches it.
+pub(super) fn of(layout: &Layout, statuses: &[Status], silent: &[NodeId]) -> Option<Safety> {
+    let out = BTreeSet::from_iter(
+        statuses.iter().filter(|it| it.refusal.is_some()).map(|it| it.node).chain(silent.iter().copied()),
+    );
+    let reached = |status: &Status| {
+        let up = status.peers.iter().filter(|peer| peer.up).map(|peer| peer.node).chain([status.node]);
+        (status.node, BTreeSet::from_iter(up.filter(|node| !out.contains(node) && !out.contains(&status.node))))
     };
-    statuses.iter().map(through).min_by_key(|it| (it.unavailable, it.under_replicated, Reverse(it.failures_tolerated)))
+    let links = BTreeMap::from_iter(statuses.iter().map(reached));
+    let reaches = |one, other| match links.get(&one) {
+        Some(reached) => reached.contains(&other),
+        None => links.values().any(|reached| reached.contains(&one) && reached.contains(&other)),
+    };
+    (!statuses.is_empty()).then(|| layout.safety_over(reaches))
+}
+
+/// Returns a line for each bucket that keeps fewer copies than it wants, or than it may have been meant to.
+pub(super) fn copies(layout: &Layout) -> Vec<String> {
+    let short = layout.shortfalls().map(|(BucketProperties { name, replicas, .. }, wanted)| {
+        format!(
+            "bucket {name} keeps {replicas} of {wanted} copies of each key, and makes the others when it has the nodes"
+        )
+    });
+    let unconfirmed = layout.unconfirmed_copies().map(|BucketProperties { name, replicas, .. }| {
+        format!(
+            "bucket {name} keeps {replicas} of 3 copies, perhaps only because the cluster was smaller once. Run `quorate \
+             bucket set {name} --replicas 3`, or confirm the number with `--replicas {replicas}`"
+        )
+    });
+    short.chain(unconfirmed).collect()
 }

@@ -7,17 +7,12 @@ use quorate_ring::NodeId;
 pub(super) const PROVISIONAL: &str = "has restarted alone. It serves `one`, `any` and `rXwY` until most members are up";
 
 /// Pairs of a line of the metrics and the warning that it gives about the node.
-const WARNINGS: [(&str, &str); 3] = [
+const WARNINGS: [(&str, &str); 2] = [
     ("quorate_provisional 1", PROVISIONAL),
     (
         "quorate_second_cluster_met 1",
         "meets a second cluster with this name, so clients may see other data and share locks. Stop the nodes of the \
          newer one, move their data directories away, and start them with --join",
-    ),
-    (
-        "quorate_configuration_outgrown 1",
-        "lists too few members in its configuration. If it lost its disk while the others are out of reach, --auto \
-         would found a second cluster. List all members under [[cluster.node]] or add --join, and restart it",
     ),
 ];
 

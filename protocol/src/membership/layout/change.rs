@@ -64,6 +64,13 @@ pub enum LayoutChange {
     Feed(FeedChange),
     /// Sets `heal_after`, in milliseconds; 0 turns self-healing off. Since version 21.
     HealAfter(u64),
+    /// Names the copies that a bucket makes as soon as it has the nodes. Since version 22; before, it changes nothing.
+    WantCopies {
+        /// The bucket.
+        bucket: BucketName,
+        /// The number of copies. One below the present number counts as the present one.
+        copies: u8,
+    },
 }
 
 impl LayoutChange {
@@ -81,6 +88,7 @@ impl LayoutChange {
             Self::Access(change) => change.since(),
             Self::Feed(_) => ProtocolVersion::V20,
             Self::HealAfter(_) => ProtocolVersion::V21,
+            Self::WantCopies { .. } => ProtocolVersion::V22,
             Self::Region(RegionChange::Place { bucket, .. }) => bucket.scope.since().max(ProtocolVersion::V19),
             Self::Finalize(_) | Self::Rebuild(_) | Self::Clear(_) | Self::MoveRate(_) | Self::Region(_) => {
                 ProtocolVersion::V19
@@ -331,6 +339,7 @@ impl Layout {
             LayoutChange::MoveRate(rate) => self.with_move_rate(*rate)?,
             LayoutChange::Feed(change) => self.with_feed(change)?,
             LayoutChange::HealAfter(after_ms) => self.with_heal_after(*after_ms)?,
+            LayoutChange::WantCopies { bucket, copies } => self.with_wanted_copies(bucket, *copies)?,
             LayoutChange::Abort => self.aborted()?,
             LayoutChange::Access(change) => self.with_access(change)?,
             LayoutChange::RaiseEpoch(floor) => {
@@ -363,8 +372,10 @@ impl Layout {
     pub(super) fn with_new_bucket(&self, bucket: &BucketProperties) -> Result<Self, BucketRefusal> {
         bucket.check()?;
         let name = || bucket.name.clone();
+        let as_wanted =
+            |known: &BucketProperties| BucketProperties { replicas: self.wanted_copies(known), ..known.clone() };
         match self.buckets.get(&name().id()) {
-            Some(known) if known == bucket => return Ok(self.clone()),
+            Some(known) if known == bucket || as_wanted(known) == *bucket => return Ok(self.clone()),
             Some(known) if known.name == bucket.name => return Err(BucketRefusal::Exists { bucket: name() }),
             Some(known) => return Err(BucketRefusal::SameNumber { bucket: name(), other: known.name.clone() }),
             None if self.buckets.len() >= BUCKETS_MAX => return Err(BucketRefusal::TooMany),
@@ -390,6 +401,7 @@ impl Layout {
                 let last_move = self.iter().map(|(_, placed)| placed.since).max().unwrap_or(next.epoch);
                 next.groups.get_mut(&buckets).into_iter().flatten().for_each(|placed| placed.since = last_move);
             }
+            next.note_copies(bucket, true);
             next.buckets.insert(name().id(), BucketProperties { id: name().id(), ..bucket.clone() });
             next.drop_unused_groups(|buckets| self.groups.contains_key(buckets));
             next.begin_keyspace(name().id());
@@ -439,6 +451,7 @@ impl Layout {
             if let Some(ring) = ring {
                 next.add_groups(&ring);
                 next.set_apart(known);
+                next.note_copies(bucket, false);
             }
             if bucket.level != known.level {
                 next.regions.scopes.remove(&known.id);
@@ -463,14 +476,30 @@ impl Layout {
             }
             std::mem::take(&mut next.is_paused) || next.members != self.members
         };
-        let next = self.after(back).unwrap_or_else(|| self.clone());
+        let mut next = self.after(back).unwrap_or_else(|| self.clone());
+        next.shrink_after_joins(self);
         next.check_enough_stay()?;
-        Ok(next.moving_little_since(self))
+        Ok(next.fitted_to_members(self))
+    }
+
+    /// Takes back the copies that buckets have made for new members, as far as these members do not stay. A bucket never
+    /// keeps fewer copies than the members from before could hold.
+    fn shrink_after_joins(&mut self, before: &Self) {
+        let were_there = before
+            .members
+            .iter()
+            .filter(|(node, site)| site.membership == Membership::Stays && !before.is_joining(**node));
+        self.shrink(u8::try_from(were_there.count()).unwrap_or(u8::MAX).max(self.staying()));
     }
 
     /// Returns the layout with a ring that, compared with `before`, moves few copies of the bucket that keeps the most.
-    fn moving_little_since(self, before: &Self) -> Self {
-        Self { headroom: self.ring().headroom_after(&before.ring(), self.most_replicas()), ..self }
+    /// Each bucket gets the copies that the members now allow.
+    fn fitted_to_members(mut self, before: &Self) -> Self {
+        self.headroom = self.ring().headroom_after(&before.ring(), self.most_replicas());
+        if self.staying() > before.staying() {
+            self.grow();
+        }
+        self
     }
 
     fn most_replicas(&self) -> u8 {
@@ -525,6 +554,9 @@ impl Layout {
         let Some(mut next) = self.after(set) else { return Ok(self.clone()) };
         next.members_before.get_or_insert_with(|| self.members.clone());
         if membership != Membership::Stays {
+            if self.is_joining(node) {
+                next.shrink_after_joins(self);
+            }
             next.check_enough_stay()?;
         }
         let is_lost = |node| next.members.get(&node).is_none_or(|site| site.membership == Membership::Lost);
@@ -540,7 +572,7 @@ impl Layout {
         if membership == Membership::Lost && next.iter().any(most_are_lost) {
             return Err(MemberRefusal::MostAreLost { node });
         }
-        Ok(next.moving_little_since(self))
+        Ok(next.fitted_to_members(self))
     }
 }
 

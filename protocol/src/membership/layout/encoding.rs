@@ -4,7 +4,8 @@
 //! version 18:                      origin | epoch | .. | epoch_floor
 //! version 19: RESERVED | version | origin | epoch | .. | epoch_floor | rebuilt | keyspaces | move_rate | regions
 //! version 20: the same | uninformed | feeds
-//! later:      the same | healing
+//! version 21: the same | healing
+//! later:      the same | wanted
 //! ```
 //!
 //! Nothing is appended to a layout of 18: a node of 18 would ignore it, and drop it with the next change.
@@ -23,7 +24,7 @@ use crate::ProtocolVersion;
 const RESERVED: u64 = u64::MAX;
 
 /// Most values that the decoder reads.
-const PARTS_MAX: usize = 10;
+const PARTS_MAX: usize = 11;
 
 impl Serialize for Layout {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -47,6 +48,7 @@ impl Serialize for Layout {
             uninformed,
             feeds,
             healing,
+            wanted,
         } = self;
         let body = (epoch, members, headroom, gone, groups, buckets, is_paused, members_before, access, epoch_floor);
         if *version == ProtocolVersion::V18 {
@@ -57,7 +59,8 @@ impl Serialize for Layout {
             match *version {
                 ProtocolVersion::V19 => all.serialize(serializer),
                 ProtocolVersion::V20 => (all, (uninformed, feeds)).serialize(serializer),
-                _ => (all, (uninformed, feeds), healing).serialize(serializer),
+                ProtocolVersion::V21 => (all, (uninformed, feeds), healing).serialize(serializer),
+                _ => (all, (uninformed, feeds), healing, wanted).serialize(serializer),
             }
         }
     }
@@ -94,6 +97,7 @@ impl<'de> Visitor<'de> for AnyVersion {
         let (regions, lists): (_, ListRegions) = if is_versioned { next(&mut parts)? } else { Default::default() };
         let (uninformed, feeds) = if version >= ProtocolVersion::V20 { next(&mut parts)? } else { Default::default() };
         let healing = if version >= ProtocolVersion::V21 { next(&mut parts)? } else { Default::default() };
+        let wanted = if version >= ProtocolVersion::V22 { next(&mut parts)? } else { Default::default() };
         let layout = Layout {
             version,
             origin,
@@ -114,6 +118,7 @@ impl<'de> Visitor<'de> for AnyVersion {
             uninformed,
             feeds,
             healing,
+            wanted,
         };
         lists.add_to(layout).ok_or_else(|| de::Error::custom("a layout has regions that do not fit its replicas"))
     }

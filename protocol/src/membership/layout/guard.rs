@@ -47,6 +47,7 @@ impl LayoutChange {
     pub fn bucket(&self) -> Option<&BucketName> {
         match self {
             Self::CreateBucket(bucket) | Self::SetBucket(bucket) => Some(&bucket.name),
+            Self::WantCopies { bucket, .. } => Some(bucket),
             Self::Region(RegionChange::Place { bucket, .. }) => Some(&bucket.properties.name),
             Self::Feed(change) => Some(&change.bucket),
             Self::Clear(clear) => Some(&clear.bucket),
@@ -93,6 +94,7 @@ impl fmt::Display for LayoutChange {
             Self::MoveRate(rate) => write!(f, "limit moves to {rate} bytes a second"),
             Self::HealAfter(0) => f.write_str("turn self-healing off"),
             Self::HealAfter(ms) => write!(f, "drain members that are down for {} s", ms / 1_000),
+            Self::WantCopies { bucket, copies } => write!(f, "let bucket {bucket} want {copies} copies"),
             Self::Abort => f.write_str("abort the changes of members"),
             Self::Region(change) => change.fmt(f),
             Self::Access(change) => change.fmt(f),

@@ -5,7 +5,8 @@
 //!
 //! **Rules.** Each member reports a [`View`]. A *majority* is one of the [active members](Layout::active_members).
 //! - *Upon a member that a majority has not reached for `heal_after`*: drain it, unless an [`Obstacle`] stands in the
-//!   way.
+//!   way. The outages of a member add up until it stays up for as long as a return takes.
+//! - *Upon many members being down*: wait [`MANY_DOWN_TIMES`] as long. The network is the likelier cause then.
 //! - *Upon such a member serving again, and a majority reaching it* for [`RETURN_MICROS`], or for `heal_after` if that
 //!   is shorter: give the member its share again. So a member that flaps moves its keys at most once per `heal_after`.
 
@@ -14,11 +15,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_ring::{NodeId, Region, Zone};
 use serde::{Deserialize, Serialize};
 
-use super::{Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Membership, RegionRefusal, Site};
+use super::{
+    COPIES_DEFAULT, Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Membership, RegionRefusal, Site,
+};
 use crate::{BucketProperties, Defect, Options, ProtocolVersion};
 
 /// The `heal_after` of a new cluster. A machine reboots sooner.
 const DEFAULT_MILLIS: u64 = 30 * 60 * 1_000;
+
+/// The `heal_after` of a cluster in which an operator has turned healing off.
+const OFF_MILLIS: u64 = u64::MAX;
+
+/// How many times `heal_after` the cluster waits while more than a tenth of its members, and more than one, are down.
+const MANY_DOWN_TIMES: u64 = 3;
 
 /// How long a drained member must be back before it gets its share again.
 const RETURN_MICROS: u64 = 5 * 60 * 1_000_000;
@@ -29,7 +38,7 @@ const DISK_BYTES_PER_BYTE: u64 = 2;
 /// The part of the layout that healing keeps.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Healing {
-    /// `heal_after`, in milliseconds. 0 turns healing off.
+    /// `heal_after`, in milliseconds. 0 in a cluster that has never healed, or in which 0.1.3 has turned healing off.
     after_ms: u64,
     /// The members that healing has drained, and that no operator has changed since.
     pub(super) drained: BTreeSet<NodeId>,
@@ -39,6 +48,19 @@ impl Healing {
     /// Returns the settings of a cluster that is founded at `version`.
     pub(super) fn founded_at(version: ProtocolVersion) -> Self {
         Self { after_ms: if version.has_self_healing() { DEFAULT_MILLIS } else { 0 }, ..Self::default() }
+    }
+
+    /// Turns healing on for a cluster that rises to `version`, unless an operator is known to have turned it off.
+    pub(super) fn upgrade_to(&mut self, version: ProtocolVersion) {
+        if version.heals_by_default() && self.after_ms == 0 {
+            self.after_ms = DEFAULT_MILLIS;
+        }
+    }
+
+    /// Returns the settings as a client of `version` understands them.
+    pub(super) fn for_client_of(&self, version: ProtocolVersion) -> Self {
+        let is_zero = self.after_ms == OFF_MILLIS && !version.heals_by_default();
+        Self { after_ms: if is_zero { 0 } else { self.after_ms }, ..self.clone() }
     }
 }
 
@@ -60,7 +82,8 @@ pub struct View {
 pub struct Contact {
     /// Whether the peer is up.
     pub is_up: bool,
-    /// Microseconds since `is_up` changed, or since the member started.
+    /// For a peer that is up, the microseconds since it came. Otherwise the sum of its outages since it last stayed up
+    /// for [`Layout::return_micros`].
     pub micros: u64,
 }
 
@@ -97,14 +120,11 @@ pub enum Obstacle {
     Off,
     /// An operator has paused rebalancing.
     Paused,
-    /// More than a tenth of the members, or more than one, are down. The network is the likelier cause then, and
-    /// copying so much data would add to the trouble.
-    ManyDown(BTreeSet<NodeId>),
-    /// The other members are fewer than some bucket's copies.
+    /// The other members are fewer than some bucket's copies, and that bucket cannot do with fewer.
     TooFewNodes,
     /// The other members of this region are fewer than some bucket's copies there.
     Region(Region),
-    /// The member is the last one of this zone, so partitions would spread over fewer zones.
+    /// No other member of this zone is up, so partitions would spread over fewer zones.
     Zone(Zone),
     /// A member that would take copies lacks disk space for them.
     NoRoom {
@@ -119,10 +139,29 @@ pub enum Obstacle {
     NoReport(NodeId),
 }
 
+impl Obstacle {
+    /// The names of the obstacles in metrics.
+    pub const NAMES: [&str; 7] = ["off", "paused", "too_few_nodes", "region", "zone", "no_room", "no_report"];
+
+    /// Returns the obstacle's name in metrics.
+    pub fn name(&self) -> &'static str {
+        let [off, paused, too_few_nodes, region, zone, no_room, no_report] = Self::NAMES;
+        match self {
+            Self::Off => off,
+            Self::Paused => paused,
+            Self::TooFewNodes => too_few_nodes,
+            Self::Region(_) => region,
+            Self::Zone(_) => zone,
+            Self::NoRoom { .. } => no_room,
+            Self::NoReport(_) => no_report,
+        }
+    }
+}
+
 impl Layout {
     /// Returns `heal_after` in microseconds, or `None` if healing is off.
     pub fn heal_after_micros(&self) -> Option<u64> {
-        (self.healing.after_ms > 0).then(|| self.healing.after_ms.saturating_mul(1_000))
+        (![0, OFF_MILLIS].contains(&self.healing.after_ms)).then(|| self.healing.after_ms.saturating_mul(1_000))
     }
 
     /// Whether healing, and not an operator, has drained this member.
@@ -155,16 +194,19 @@ impl Layout {
         if !self.version.has_self_healing() {
             return Err(LayoutRefusal::NoHealing);
         }
+        let after_ms = if after_ms == 0 { OFF_MILLIS } else { after_ms };
         let set = |next: &mut Self| std::mem::replace(&mut next.healing.after_ms, after_ms) != after_ms;
         Ok(self.after(set).unwrap_or_else(|| self.clone()))
     }
 
-    /// Whether one member's contact with a peer suggests that a step is due. Only then are all views worth collecting.
+    /// Whether one member's contact with a peer suggests that a step is due, or would be if healing were on. Only then
+    /// are all views worth collecting.
     pub fn may_heal(&self, peer: NodeId, Contact { is_up, micros }: Contact, options: Options) -> bool {
         match is_up {
             true => self.may_return(peer, options) && micros >= self.return_micros(),
             false => {
-                self.has_membership(peer, Membership::Stays) && self.heal_after_micros().is_some_and(|it| micros >= it)
+                self.has_membership(peer, Membership::Stays)
+                    && micros >= self.heal_after_micros().unwrap_or(DEFAULT_MILLIS * 1_000)
             }
         }
     }
@@ -193,12 +235,15 @@ impl Layout {
             times.into_iter().nth_back(needed - 1)
         };
         let matters = |node: &NodeId| self.has_membership(*node, Membership::Stays) || self.shares_copies(*node);
-        let down = active.iter().copied().filter(|node| agreed(*node, false).is_some()).filter(matters).collect();
+        let down = active.iter().copied().filter(|node| agreed(*node, false).is_some()).filter(matters);
+        let down = BTreeSet::from_iter(down);
+        let are_many = down.len() > (active.len() / 10).max(1) && !options.has(Defect::ManyDownDrained);
         let outlook = |node: NodeId| {
             if self.has_membership(node, Membership::Stays) {
                 let down_micros = agreed(node, false)?;
                 let Some(after) = self.heal_after_micros() else { return Some(Outlook::Waits(Obstacle::Off)) };
-                let obstacle = self.obstacle(node, (&down, active.len()), views, options);
+                let after = if are_many { after.saturating_mul(MANY_DOWN_TIMES) } else { after };
+                let obstacle = self.obstacle(node, &down, views);
                 return Some(obstacle.map_or(Outlook::DrainIn(after.saturating_sub(down_micros)), Outlook::Waits));
             }
             let up_micros = agreed(node, true).filter(|_| views.get(&node).is_some_and(|view| view.serves));
@@ -216,17 +261,12 @@ impl Layout {
             || (options.has(Defect::ReturnUndoesDrain) && self.has_membership(node, Membership::Drained))
     }
 
-    fn return_micros(&self) -> u64 {
+    /// Returns for how long a member must be back before its absence has ended, and it gets its share again.
+    pub fn return_micros(&self) -> u64 {
         self.heal_after_micros().map_or(RETURN_MICROS, |after| after.min(RETURN_MICROS))
     }
 
-    fn obstacle(
-        &self,
-        node: NodeId,
-        (down, members): (&BTreeSet<NodeId>, usize),
-        views: &BTreeMap<NodeId, View>,
-        options: Options,
-    ) -> Option<Obstacle> {
+    fn obstacle(&self, node: NodeId, down: &BTreeSet<NodeId>, views: &BTreeMap<NodeId, View>) -> Option<Obstacle> {
         let drained = match self.healed(node, Membership::Drained) {
             Ok(drained) => drained,
             Err(LayoutRefusal::Region(RegionRefusal::TooFewNodes { region, .. })) => {
@@ -234,22 +274,23 @@ impl Layout {
             }
             Err(_) => return Some(Obstacle::TooFewNodes),
         };
-        if down.len() > (members / 10).max(1) && !options.has(Defect::ManyDownDrained) {
-            return Some(Obstacle::ManyDown(down.clone()));
-        }
         if self.is_paused {
             return Some(Obstacle::Paused);
         }
-        drained.zone_lost_with(node).map(Obstacle::Zone).or_else(|| drained.lack_of_room(down, views))
+        drained.zone_lost_with(node, down).map(Obstacle::Zone).or_else(|| drained.lack_of_room(down, views))
     }
 
-    /// Returns the zone of a drained member, if some bucket's copies lie in fewer zones without that member.
-    fn zone_lost_with(&self, drained: NodeId) -> Option<Zone> {
+    /// Returns the zone of a drained member, if some bucket's copies lie in fewer zones without that member and the
+    /// others that are `down`. The last member of a zone would otherwise be given the copies of the whole zone.
+    fn zone_lost_with(&self, drained: NodeId, down: &BTreeSet<NodeId>) -> Option<Zone> {
         let (zone, region) = (self.members.get(&drained)?.zone.as_ref()?, self.regions.of(drained));
         let loses_zone = |bucket: &BucketProperties| {
             let in_region = self.regions.copies.get(&bucket.id).zip(region).map(|(copies, region)| copies.of(region));
             let is_candidate = |(node, site): &(&NodeId, &Site)| {
-                site.membership == Membership::Stays && (in_region.is_none() || self.regions.of(**node) == region)
+                let is_down_there = down.contains(node) && site.zone.as_ref() == Some(zone);
+                site.membership == Membership::Stays
+                    && !is_down_there
+                    && (in_region.is_none() || self.regions.of(**node) == region)
             };
             // A member without a zone is a zone of its own.
             let zones = self.members.iter().filter(is_candidate).map(|(node, site)| site.zone.as_ref().ok_or(node));
@@ -282,7 +323,14 @@ impl Layout {
     fn healed(&self, node: NodeId, membership: Membership) -> Result<Self, LayoutRefusal> {
         let drains = membership == Membership::Drained;
         let change = if drains { MemberChange::Drain { node } } else { MemberChange::Stay { node } };
-        let mut next = self.changed(&LayoutChange::Member(change))?;
+        let (mut fitted, others) = (self.clone(), self.staying().saturating_sub(1));
+        if drains && others >= COPIES_DEFAULT && self.buckets.values().any(|it| (2..=others).contains(&it.replicas)) {
+            // Both steps make one layout, so the groups of the first are dated like those of the second.
+            fitted.epoch = self.next_epoch();
+            fitted.shrink(others);
+            fitted.epoch = self.epoch;
+        }
+        let mut next = fitted.changed(&LayoutChange::Member(change))?;
         next.healing.drained.extend(drains.then_some(node));
         next.members_before.clone_from(&self.members_before);
         if let Some(before) = next.members_before.as_mut().and_then(|before| before.get_mut(&node)) {
@@ -293,4 +341,4 @@ impl Layout {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

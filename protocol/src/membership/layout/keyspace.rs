@@ -186,6 +186,7 @@ impl Layout {
             next.uninformed.extend((!spared.is_empty()).then_some((bucket.id, spared)));
             next.buckets.remove(&bucket.id);
             next.feeds.remove(&bucket.id);
+            next.wanted.remove(&bucket.id);
             next.regions.copies.remove(&bucket.id);
             next.regions.scopes.remove(&bucket.id);
             next.groups.remove(&Buckets::Changing(bucket.id));

@@ -224,7 +224,7 @@ impl Layout {
     }
 
     /// Puts the groups that hold nothing yet where they belong.
-    fn place_empty(&mut self, is_empty: impl Fn(&Group) -> bool) {
+    pub(super) fn place_empty(&mut self, is_empty: impl Fn(&Group) -> bool) {
         let Ok(ring) = self.placement() else { return };
         for group in Vec::from_iter(self.iter().map(|(group, _)| group).filter(is_empty)) {
             if let Some(homes) = self.aim(group, &ring) {

@@ -1,6 +1,7 @@
 //! Data safety: which partitions lack a copy or a majority, and how many further nodes may fail.
 //!
-//! `quorate status`, the console and the metrics all show these figures. A partition counts once, by its worst bucket.
+//! `quorate status`, `/readyz`, the console and the metrics all judge by [`Layout::is_served`]. They differ only in what
+//! they know of the links between nodes. A partition counts once, by its worst bucket.
 //! For example, with a bucket of one copy the cluster tolerates no failure, however many copies other buckets keep.
 
 use std::collections::BTreeSet;
@@ -10,6 +11,7 @@ use quorate_ring::NodeId;
 
 use super::{Group, Layout, Placed};
 use crate::quorum::level::majority;
+use crate::quorum::tally::Needed;
 use crate::{Access, Level, ScopedLevel};
 
 /// The safety of all keys, as one node sees the cluster. `Display` gives the verdict and the figures.
@@ -40,22 +42,40 @@ pub enum Health {
 impl Layout {
     /// Returns the safety of the keys of all buckets, if only the members for which `serves` is true take requests.
     pub fn safety(&self, serves: impl Fn(NodeId) -> bool) -> Safety {
-        let serves = |node| serves(node) && !self.is_given_up(node);
+        self.safety_over(|one, other| serves(one) && serves(other))
+    }
+
+    /// Whether some replica can coordinate reads and writes of a group's keys at a level. `reaches(one, other)` says
+    /// that both nodes serve, and that the first gets answers from the second.
+    pub fn is_served(&self, group: Group, level: ScopedLevel, reaches: impl Fn(NodeId, NodeId) -> bool) -> bool {
+        let Some(Placed { homes, leaving, refilling, .. }) = self.get(group) else { return false };
+        let coordinates = |coordinator| {
+            let answers = |node| reaches(coordinator, node) && !self.is_given_up(node) && !refilling.contains(&node);
+            let has_former = || leaving.iter().all(|former| reaches(coordinator, *former) || self.is_given_up(*former));
+            [Access::Read, Access::Write].into_iter().all(|access| {
+                Needed::at(level, access, homes).is_ok_and(|needed| needed.is_met(homes, answers))
+                    && (!level.needs_former_replicas(access, self.replicas(group)) || has_former())
+            })
+        };
+        homes.iter().any(coordinates)
+    }
+
+    /// Returns the safety of the keys of all buckets, over the links that [`Layout::is_served`] takes.
+    pub fn safety_over(&self, reaches: impl Fn(NodeId, NodeId) -> bool) -> Safety {
+        let reaches = |one, other| reaches(one, other) && !self.is_given_up(one) && !self.is_given_up(other);
         let (mut under_replicated, mut unavailable) = (BTreeSet::new(), BTreeSet::new());
         let mut failures_tolerated = usize::MAX;
         for (group, placed) in self.iter().filter(|(group, _)| *group != Group::OF_LAYOUT && self.is_used(*group)) {
-            let copies = placed.homes.iter().filter(|node| serves(*node) && placed.is_intact(*node)).count();
-            if copies < self.replicas(group).into() {
+            let copies =
+                |from| placed.homes.iter().filter(|node| reaches(from, *node) && placed.is_intact(*node)).count();
+            if placed.homes.iter().all(|from| copies(from) < self.replicas(group).into()) {
                 under_replicated.insert(group.partition);
             }
-            let needs_former =
-                ScopedLevel::from(Level::Quorum).needs_former_replicas(Access::Read, self.replicas(group));
-            let lacks_former = placed.leaving.iter().any(|former| !serves(*former) && !self.is_given_up(*former));
-            let spare = placed.beyond_majority(serves).filter(|_| !(needs_former && lacks_former));
-            if spare.is_none() {
+            let is_served = self.is_served(group, Level::Quorum.into(), reaches);
+            if !is_served {
                 unavailable.insert(group.partition);
             }
-            failures_tolerated = failures_tolerated.min(spare.unwrap_or(0));
+            failures_tolerated = failures_tolerated.min(if is_served { placed.failures_tolerated(reaches) } else { 0 });
         }
         Safety {
             partitions: self.partitions().count().into(),
@@ -67,6 +87,23 @@ impl Layout {
 }
 
 impl Placed {
+    /// Returns how many replicas may fail, whichever these are, before no replica reaches a majority.
+    fn failures_tolerated(&self, reaches: impl Fn(NodeId, NodeId) -> bool) -> usize {
+        let serving = Vec::from_iter(self.homes.iter().filter(|node| reaches(*node, *node)));
+        let spare = |failed: u32| {
+            let left = || serving.iter().enumerate().filter(|(at, _)| failed >> at & 1 == 0).map(|(_, node)| *node);
+            left().filter_map(|from| self.beyond_majority(|to| left().any(|it| it == to) && reaches(from, to))).max()
+        };
+        let most = spare(0).unwrap_or(0);
+        if serving.iter().all(|one| serving.iter().all(|other| reaches(*one, *other))) {
+            return most;
+        }
+        // The replica that reaches the most may be among those that fail.
+        let failures = (1..1 << serving.len()).map(|failed: u32| (failed, failed.count_ones() as usize));
+        let fatal = failures.filter(|(failed, count)| *count <= most && spare(*failed).is_none());
+        fatal.map(|(_, count)| count - 1).min().unwrap_or(most)
+    }
+
     /// Returns how many more replicas serve than a majority needs, or `None` without a majority. A moving group needs a
     /// majority of its old replicas and of its new ones.
     fn beyond_majority(&self, serves: impl Fn(NodeId) -> bool) -> Option<usize> {
@@ -121,7 +158,7 @@ impl fmt::Display for Safety {
         }
         match failures_tolerated {
             0 if under_replicated == 0 => {
-                write!(f, ", but the loss of one node can make keys unavailable, as in a bucket of one or two copies.")
+                write!(f, ", but the loss of one node can make keys unavailable, as with few copies or a cut link.")
             }
             0 => write!(f, ", and the cluster has no node to spare."),
             1 => write!(f, ", and the cluster can lose any one node."),
@@ -135,7 +172,6 @@ mod tests {
     use quorate_ring::{Member, PartitionId, Partitions, PreferenceList, RingEpoch, RingSpec};
 
     use super::*;
-    use crate::quorum::tally::Needed;
     use crate::replica::record::WriteMode;
     use crate::{BucketId, BucketProperties};
 
@@ -215,5 +251,31 @@ mod tests {
                 assert_eq!((safety.unavailable, safety.failures_tolerated), expected, "{nodes} nodes, down: {down:b}");
             }
         }
+    }
+
+    #[test]
+    fn a_cut_link_counts_for_the_loss_of_the_replica_that_reaches_both_its_ends() {
+        let over = |copies, cut: &[[u64; 2]]| {
+            let is_cut =
+                |one: NodeId, other: NodeId| cut.iter().any(|it| [[one.0, other.0], [other.0, one.0]].contains(it));
+            let safety = layout(copies, &[copies as u8]).safety_over(|one, other| !is_cut(one, other));
+            (safety.health(), safety.failures_tolerated)
+        };
+        assert_eq!([over(3, &[]), over(3, &[[2, 3]])], [(Health::Healthy, 1), (Health::Healthy, 0)]);
+        assert_eq!(over(3, &[[1, 2], [2, 3]]), (Health::Degraded, 0));
+        assert_eq!(over(3, &[[1, 2], [2, 3], [1, 3]]), (Health::Unavailable, 0));
+        assert_eq!([over(5, &[[1, 2]]), over(5, &[[1, 2], [1, 3]])], [(Health::Healthy, 2), (Health::Healthy, 1)]);
+    }
+
+    #[test]
+    fn a_level_that_waits_for_a_former_replica_is_not_served_without_it() {
+        let resting = layout(5, &[3]);
+        let homes = resting.of(FIRST).homes.clone();
+        let [first, second, former] = homes.as_slice().try_into().expect("three replicas");
+        let added = (1..=5).map(NodeId).find(|node| !homes.contains(*node)).expect("two nodes are no replicas");
+        let to = PreferenceList::new(vec![first, second, added]).expect("distinct");
+        let moved = resting.after(|next| next.begin(FIRST, &to) && next.finish(FIRST)).expect("the group rests");
+        let served = |level: Level| moved.is_served(FIRST, level.into(), |one, other| ![one, other].contains(&former));
+        assert_eq!([Level::One, Level::Quorum, Level::All].map(served), [true, true, false]);
     }
 }

@@ -47,9 +47,15 @@ impl Layout {
     #[must_use]
     pub fn founded_at(&self, version: ProtocolVersion) -> Self {
         let origin = self.origin.wrapping_sub(self.version.0.into()).wrapping_add(version.0.into());
-        let mut founded = Self { version, origin, healing: Healing::founded_at(version), ..self.clone() };
+        let headroom = self.headroom.evened(version.places_evenly());
+        let mut founded = Self { version, origin, headroom, healing: Healing::founded_at(version), ..self.clone() };
         founded.drop_unused_groups(|_| false);
-        founded
+        if headroom != self.headroom
+            && let Ok(ring) = self.placement()
+        {
+            founded.place_empty(|group| self.aim(*group, &ring) == Some(&self.of(*group).homes));
+        }
+        founded.wanting(self.wanted.clone())
     }
 
     /// Returns the layout as it is shown to a client that speaks only `version`. No node may act by this copy.
@@ -62,6 +68,8 @@ impl Layout {
             version: version.min(self.version),
             access,
             rebuilt,
+            headroom: self.headroom.evened(version.min(self.version).places_evenly()),
+            healing: self.healing.for_client_of(version),
             regions: self.regions.for_client_of(version),
             ..self.clone()
         }
@@ -90,6 +98,8 @@ impl Layout {
     pub(super) fn finalized(&self, version: ProtocolVersion) -> Self {
         let raise = |next: &mut Self| {
             next.version = version;
+            next.headroom = self.headroom.evened(version.places_evenly());
+            next.healing.upgrade_to(version);
             next.drop_unused_groups(|_| false);
             self.version < version
         };

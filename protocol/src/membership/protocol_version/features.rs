@@ -138,5 +138,15 @@ features! {
         /// Whether each write with an idempotency key stores a receipt.
         has_receipts else "An idempotency key of a single write is remembered for 10 seconds to 10 minutes. The same \
             key with other content names another write.",
+        /// Whether a bucket makes the copies that it wants as nodes join, and whether healing goes on without a bucket
+        /// that has a copy on every node.
+        has_wanted_copies else "A bucket gets no further copies when nodes join, and one with a copy on every node \
+            stops healing.",
+        /// Whether healing is on unless it was turned off, and nodes store for how long their peers have been away.
+        heals_by_default else "A cluster of 0.1.2 or earlier does not heal until it is told to, and a node that \
+            restarts forgets for how long its peers have been away.",
+        /// Whether the ring is [even](quorate_ring::Headroom::is_even), and the layout's own copies survive a zone.
+        places_evenly else "One zone may have most of the copies of a key, or of the layout, and more than 50 nodes \
+            fill unevenly.",
     }
 }

@@ -165,8 +165,8 @@ pub(crate) enum Change {
     SweepNames(Swept),
     /// The index and the journal are emptied, to be built again.
     ClearIndex,
-    /// The progress of the scrub.
-    Scrub { value: Bytes },
+    /// An entry of the table `meta` whose loss costs only time, such as the progress of the scrub.
+    Note { key: &'static [u8], value: Bytes },
     /// The cursor of a bulk copy is replaced.
     Copy { part: StoredPart, value: Bytes },
     /// A hint is kept.
@@ -209,7 +209,7 @@ impl Change {
         match self {
             Self::Node { value, .. } => Some((engine::NODE_KEY.to_vec(), value)),
             Self::Peer { node, value } => Some((engine::peer_key(*node).to_vec(), value)),
-            Self::Scrub { value } => Some((engine::SCRUB_KEY.to_vec(), value)),
+            Self::Note { key, value } => Some((key.to_vec(), value)),
             Self::Copy { part, value } => Some((copy::key(*part), value)),
             Self::Layout { value } => Some((engine::LAYOUT_KEY.to_vec(), value)),
             Self::Purged { part, value } => Some((
@@ -249,7 +249,7 @@ impl Change {
             | Self::Node { value, .. }
             | Self::Peer { value, .. }
             | Self::Layout { value }
-            | Self::Scrub { value }
+            | Self::Note { value, .. }
             | Self::Copy { value, .. }
             | Self::Purged { value, .. } => value.len(),
             Self::Wipe { parts, .. } => size_of_val(parts.as_slice()),

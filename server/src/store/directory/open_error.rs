@@ -22,8 +22,8 @@ pub enum OpenError {
     /// The directory holds no node, and the caller did not ask to create one.
     #[error(
         "{} holds no data of a node; if it stored data before, check its disk and path; if this node is new, or its \
-         data is lost, start it with --auto: it then founds, joins, or is rebuilt from the others, and a cluster of \
-         one node begins empty; --init makes a new node without asking them",
+         data is lost, start it with --auto: it then joins, is rebuilt from the others, or waits for `quorate \
+         init`; --init makes a new node without asking them",
         directory.display()
     )]
     NoNode {

@@ -98,8 +98,13 @@ impl Store {
 
     /// Where the scrub of an earlier process was.
     pub(crate) fn scrub_cursor(&self) -> Option<ScrubCursor> {
+        self.note(SCRUB_KEY)
+    }
+
+    /// Reads an entry of the table `meta` that the node can do without.
+    pub(in crate::store) fn note<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
         let engine = self.shared.database.open().ok()?;
-        postcard::from_bytes(&engine.entry(&engine.meta(), SCRUB_KEY).ok()??).ok()
+        postcard::from_bytes(&engine.entry(&engine.meta(), key).ok()??).ok()
     }
 
     /// Drops the caches, so that later reads come from the disk. Not for threads that run async tasks.

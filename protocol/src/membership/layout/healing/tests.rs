@@ -45,7 +45,7 @@ fn step(layout: &Layout, down: &[u64], minutes: u64) -> Option<Layout> {
 }
 
 /// Runs rebalancing as far as the members that are not `down` can take it.
-fn moved(layout: Layout, down: &[u64]) -> Layout {
+pub(crate) fn moved(layout: Layout, down: &[u64]) -> Layout {
     moving(layout, down).last().expect("the first layout at least")
 }
 
@@ -81,11 +81,14 @@ fn a_dead_member_is_drained_and_replaced_and_gets_its_share_back() {
 }
 
 #[test]
-fn only_new_clusters_heal_by_default() {
+fn an_upgraded_cluster_heals_unless_somebody_has_turned_that_off() {
     let old = cluster(5).founded_at(ProtocolVersion::V20);
     assert_eq!(old.with_heal_after(1), Err(LayoutRefusal::NoHealing));
     let upgraded = old.finalized(ProtocolVersion::V21);
     assert_eq!(outlook(&upgraded, &views(&upgraded, &[1], 600)), Some(Outlook::Waits(Obstacle::Off)));
+    assert_eq!(upgraded.finalized(ProtocolVersion::V22).heal_after_micros(), Some(30 * MINUTE));
+    let off = upgraded.with_heal_after(0).expect("it is finalised").finalized(ProtocolVersion::V22);
+    assert_eq!((off.heal_after_micros(), off.for_client_of(ProtocolVersion::V21).healing.after_ms), (None, 0));
     let drained = step(&upgraded.with_heal_after(60_000).expect("it is finalised"), &[1], 1).expect("it is on");
     let bytes = postcard::to_vec(&drained).expect("it encodes");
     assert_eq!(postcard::from_bytes::<Layout>(&bytes).expect("it decodes"), drained);
@@ -103,14 +106,15 @@ fn a_minority_of_views_drains_nobody() {
 
 #[test]
 fn each_obstacle_is_named() {
-    let obstacle = |layout: &Layout, down: &[u64]| match outlook(layout, &views(layout, down, 60)) {
+    let obstacle = |layout: &Layout, down: &[u64]| match outlook(layout, &views(layout, down, 90)) {
         Some(Outlook::Waits(obstacle)) => Some(obstacle),
         Some(Outlook::DrainIn(0)) => None,
         other => panic!("{other:?}"),
     };
     assert_eq!(obstacle(&cluster(3), &[1]), Some(Obstacle::TooFewNodes));
-    assert_eq!(obstacle(&cluster(19), &[1, 2]), Some(Obstacle::ManyDown([N1, NodeId(2)].into())));
-    assert_eq!(obstacle(&cluster(20), &[1, 2]), None);
+    let a = Some(Obstacle::Zone("a".parse().expect("a name")));
+    assert_eq!(obstacle(&in_zones(&["a", "a", "b", "b", "c", "c"]), &[1, 2]), a);
+    assert_eq!(obstacle(&in_zones(&["a", "a", "a", "b", "b", "c", "c"]), &[1, 2]), None);
     let paused = cluster(5).changed(&LayoutChange::Pause(true)).expect("it may pause");
     assert_eq!(obstacle(&paused, &[1]), Some(Obstacle::Paused));
     assert_eq!(obstacle(&in_zones(&["a", "b", "c", "c"]), &[1]), Some(Obstacle::Zone("a".parse().expect("a name"))));
@@ -167,4 +171,38 @@ fn a_member_that_dies_at_any_step_of_its_return_is_replaced_again() {
             assert!(has_healed, "{copies} copies, {spare} more nodes, n1 died after {steps} steps");
         }
     }
+}
+
+#[test]
+fn many_dead_members_are_drained_after_a_longer_wait() {
+    let wait = |nodes| outlook(&cluster(nodes), &views(&cluster(nodes), &[1, 2], 10));
+    assert_eq!([wait(19), wait(20)], [80, 20].map(|minutes| Some(Outlook::DrainIn(minutes * MINUTE))));
+}
+
+/// More groups have lost their majority than may move at a time, and they must not keep the others waiting.
+#[test]
+fn each_group_that_has_a_majority_is_healed_beside_those_that_have_none() {
+    let members = (1..=8).map(|id| Member::new(NodeId(id))).collect();
+    let spec = RingSpec::new(RingEpoch(1), Partitions::new(256).expect("a power of two"), members);
+    let whole = Layout::found(spec, [], cluster(3).buckets().values().cloned()).expect("a ring");
+    let (whole, down) = (whole.founded_at(ProtocolVersion::NEWEST), [1, 2, 3]);
+    let drained = std::iter::successors(Some(whole.clone()), |layout| step(layout, &down, 90)).last();
+    let [before, after] = [whole, moved(drained.expect("the first layout at least"), &down)];
+    let [before, after] = [before, after].map(|layout| layout.safety(|node| !down.contains(&node.0)));
+    assert!(before.unavailable > crate::membership::rebalance::MOVING_MAX);
+    assert_eq!((after.unavailable, after.under_replicated), (before.unavailable, before.unavailable));
+}
+
+#[test]
+fn a_bucket_with_a_copy_on_every_member_gives_one_up_for_the_others_and_gets_it_back() {
+    let wide = BucketProperties::new("wide".parse().expect("a name"), 5, WriteMode::Mixed);
+    let create = LayoutChange::CreateBucket(wide.clone());
+    let whole = cluster(5).changed(&create).expect("there are five nodes");
+    let healed = moved(step(&whole, &[1], 30).expect("the time is up"), &[1]);
+    assert!(healed.is_replaced(N1) && healed.changed(&create).as_ref() == Ok(&healed));
+    assert_eq!(Vec::from_iter(healed.shortfalls().map(|(it, wanted)| (it.replicas, wanted))), [(4, 5)]);
+    let back = moved(step(&healed, &[], 5).expect("n1 is back"), &[]);
+    assert_eq!((back.buckets(), back.safety(|_| true)), (whole.buckets(), whole.safety(|_| true)));
+    let alone = with_copies(&[""; 5], 5);
+    assert_eq!(outlook(&alone, &views(&alone, &[1], 60)), Some(Outlook::Waits(Obstacle::TooFewNodes)));
 }
