@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! | p | part | leaf, u16 BE | key |  ->  whether it has Paxos state, size, fingerprint     anti-entropy
-//! | d | part | time, u64 BE | key |      deleted (time 0), or expires then                 purging
+//! | d | part | time, u64 BE | key |      deleted (time 0), or expires then                 purging, quotas
 //! | e | part | time, u64 BE | key |      a first or last expiry that `d` lacks           change feed
 //! | u | part | key |                     undecided, or held by a transaction               Paxos repair
 //! ```
@@ -66,6 +66,12 @@ impl Summary {
         }
     }
 
+    /// When the key loses all its values, if they expire at one time and no Paxos round or transaction is unfinished.
+    #[must_use]
+    pub fn ends_ms(&self) -> Option<u64> {
+        self.due_ms.filter(|ms| *ms > 0 && self.expiries == [None; 2] && !self.is_unfinished)
+    }
+
     fn listing(self) -> Option<[u8; 10]> {
         let mut value = [u8::from(self.has_paxos_state), self.size, 0, 0, 0, 0, 0, 0, 0, 0];
         value[2..].copy_from_slice(&self.print.to_le_bytes());
@@ -122,6 +128,18 @@ pub fn of_leaves(part: StoredPart, leaves: &[u16]) -> Vec<Span> {
 #[must_use]
 pub fn due_by(part: StoredPart, ms: u64) -> Span {
     at(DUE, part, &[])..at(DUE, part, &ms.saturating_add(1).to_be_bytes())
+}
+
+/// The keys of [`due_by`] that are not deleted.
+#[must_use]
+pub fn expired_by(part: StoredPart, ms: u64) -> Span {
+    due_by(part, 0).end..due_by(part, ms).end
+}
+
+/// Returns the index key of a key that is due at `ms`.
+#[must_use]
+pub fn due(part: StoredPart, ms: u64, key: &[u8]) -> Vec<u8> {
+    at(DUE, part, &[&ms.to_be_bytes(), key].concat())
 }
 
 /// The keys of which the first or the last value expires after one time, and by another.

@@ -6,11 +6,12 @@
 //! - A partition counts as much as its fullest replica reports. If no replica answers, its last count stays.
 //! - A user holds all keys that it may write, even those that another user wrote.
 //! - Merkle trees do not count by prefix. A replica reads a prefix once, and then counts each write under it.
+//! - A replica subtracts the keys that have expired. It reports no partition until it has counted those.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::replica::key::StoredPart;
@@ -19,7 +20,7 @@ use quorate_ring::PartitionId;
 
 use crate::env::Disk;
 use crate::message::{TaskRequest, TaskResponse};
-use crate::replica::storage::count_prefix;
+use crate::replica::storage::{count_prefix, keep_counting_expired};
 use crate::task::{Signal, lock};
 use crate::{Env, Node, replica};
 
@@ -81,7 +82,7 @@ pub async fn run(node: &Node<impl Env>) {
             count_prefixes(node).await;
         }
     };
-    join(everywhere, here).await;
+    join3(everywhere, here, keep_counting_expired(node)).await;
 }
 
 /// Counts all buckets, and all users with a size quota, at the nodes that answer.
@@ -152,7 +153,9 @@ pub(crate) fn held(node: &Node<impl Env>, buckets: &[BucketId]) -> Held {
     for part @ (bucket, partition) in own_parts(node) {
         let whole = buckets.contains(&bucket).then(|| node.storage.with_trees(|it| it.counted_keys(bucket, partition)));
         let whole = whole.flatten().map(|counts| (Bytes::new(), counts.usage()));
-        for (prefix, usage) in node.storage.prefixes.of(part).into_iter().chain(whole) {
+        for (prefix, mut usage) in node.storage.prefixes.of(part).into_iter().chain(whole) {
+            let Some(expired) = node.storage.expired.of(part, &prefix) else { continue };
+            usage.change([expired, Usage::default()]);
             held.entry((bucket, prefix)).or_default().insert(partition, usage);
         }
     }

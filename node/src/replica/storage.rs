@@ -6,6 +6,7 @@
 //! Locks are taken in this order: a stripe, or all in their order; any one other lock; the disk's queue.
 #![expect(clippy::missing_errors_doc, reason = "each error is the disk's, and after it nothing was done")]
 
+mod expired;
 mod incarnations;
 mod prefixes;
 mod purged;
@@ -31,6 +32,8 @@ use quorate_protocol::{Defect, KeyEpoch, KeyRecord, Options};
 use quorate_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub(crate) use self::expired::keep_counting_expired;
+pub use self::expired::{Expired, count_expired};
 pub use self::incarnations::PeerIncarnations;
 pub use self::prefixes::{Prefixes, count_prefix};
 use self::trees::Trees;
@@ -86,6 +89,8 @@ pub struct Storage {
     pub(crate) copies: Mutex<BTreeMap<StoredPart, CopyCursor>>,
     /// The usage under the prefixes that have a size quota.
     pub prefixes: Prefixes,
+    /// The usage of the keys that have expired. The trees and the prefix counters include it.
+    pub expired: Expired,
     /// The pages of large collections.
     pub(crate) pages: Pages,
     /// The incarnation of this process.
@@ -127,6 +132,7 @@ impl Storage {
             metadata: loaded.metadata.into(),
             copies: loaded.copies.into(),
             prefixes: Prefixes::new(loaded.journal.prefixes),
+            expired: Expired::default(),
             pages: Pages::new(cache.decoded.min(PAGE_CACHE_BYTES_MAX) / 2, options),
             incarnation: loaded.runs.current(),
             peers: PeerIncarnations::new(loaded.peers),
@@ -230,6 +236,7 @@ impl Storage {
             lock(&self.trees).empty((bucket, partition));
             self.logs.with((bucket, partition), |log| log.wiped(seq));
             self.prefixes.wipe((bucket, partition));
+            self.expired.wipe((bucket, partition));
             lock(&self.pages.garbage).wipe((bucket, partition));
         }
         Ok(seq)
@@ -359,6 +366,7 @@ impl<D: Tables> RecordStore for Access<'_, D> {
         if let Some(difference) = difference {
             lock(&self.storage.trees).change(key.part(), difference);
             self.storage.prefixes.change(key, difference.usage);
+            self.storage.expired.change(key, &difference);
         }
         Ok(written)
     }

@@ -1,10 +1,11 @@
-//! Scrubs and prefix counts under simulation. Both read records while clients change them.
+//! Scrubs, prefix counts and expiry counts under simulation. All read records while clients change them.
 
 use bytes::Bytes;
 use quorate_anti_entropy::merkle::KeyCounts;
 use quorate_node::env::{Clock, Disk};
 use quorate_node::repair::scrub;
-use quorate_node::replica::storage::count_prefix;
+use quorate_node::replica::storage::{count_expired, count_prefix};
+use quorate_protocol::admission::quota::Usage;
 
 use super::Node;
 use crate::message::Key;
@@ -30,17 +31,22 @@ impl Node {
                 for part in node.layout().parts() {
                     count_prefix(node, part, &Bytes::new()).await;
                 }
+                count_expired(node).await;
             }
         });
     }
 
-    /// Whether each complete counter, in memory and in the journal, equals what the records give.
+    /// Whether each complete counter, in memory and in the journal, equals what the records give. An expiry
+    /// counter has its key once or not at all, and no key without an expiry.
     pub(super) fn has_true_prefix_counts(&self, options: &Options) -> bool {
         let journal = self.disk.current().replay().prefixes;
         Key::all(options).all(|key| {
             let (stored, record) = (key.stored(), self.disk.current().records.get(&key));
             let held = record.map(|record| KeyCounts::of(stored.key(), record).usage()).unwrap_or_default();
-            self.node().storage.prefixes.of(stored.part()).iter().all(|(_, counted)| *counted == held)
+            let expires = record.is_some_and(|record| record.eventual.expires_ms().is_some());
+            let expired = self.node().storage.expired.of(stored.part(), b"").unwrap_or_default();
+            (expired == Usage::default() || (expires && expired == held))
+                && self.node().storage.prefixes.of(stored.part()).iter().all(|(_, counted)| *counted == held)
                 && journal.get(&stored.part()).is_none_or(|all| all.values().all(|counted| *counted == held))
         })
     }

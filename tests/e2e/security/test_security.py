@@ -433,6 +433,22 @@ def test_a_user_holds_the_keys_that_it_may_write(own):
     eventually(lambda: put("default/k:b").ok)
 
 
+def test_a_user_does_not_hold_expired_keys_while_a_node_is_down(own):
+    def held():
+        return [(user["name"], user["keys"], user["bytes"]) for user in own.json("quota", "list")["users"]]
+
+    own.user("kim", "write:default/k:", options=["--keys", "100"])
+    own.user("lee", "write:default/l:")
+    own.kill(3)
+    for key in "k:a", "k:b", "l:a":
+        own.run("put", key, "x", "--ttl", "1ms")
+    own.run("mput", "k:lasting", "x", "l:lasting", "xx")
+    eventually(lambda: held() == [("kim", 1, 10)])
+    # This quota is set after the expiry.
+    own.run("user", "set", "lee", "--keys", "100")
+    eventually(lambda: held() == [("kim", 1, 10), ("lee", 1, 11)])
+
+
 def test_a_full_user_does_not_hold_up_the_log_of_another(own):
     kim, lee = own.user("kim", "write:default", options=["--keys", "1"]), own.user("lee", "write:default/lee:")
     eventually(lambda: "quota" in own.run("put", f"k{time.time()}", "x", login=kim, node=1, code=None))

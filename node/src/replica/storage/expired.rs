@@ -1,0 +1,289 @@
+//! Expiry counters: the keys and bytes of each part that have expired, and still have their record.
+//!
+//! **Promise.** A key stops counting for size quotas and `DBSIZE` about a second after it has expired, whichever peers
+//! are down. The Merkle trees count it until its value is removed, so the replica subtracts these counters.
+//!
+//! A counter follows the [index] by time, and reads each expired record once. It is in memory only: a new process reads
+//! those records again.
+//!
+//! **Rules.**
+//! - *Once a second*: extend each counter's span of the index to the present, and read that span page by page.
+//! - *Upon a write to a key that was counted*: add the difference.
+//! - *Upon a write to a key in the span*: note its size. That replaces what a page shows of the key.
+//! - *Upon a new prefix, or a clock that was set back*: count the part again.
+//!
+//! **Missing.** A part without an index is not counted. Nor is a key whose siblings expire at different times. A
+//! linearizable write is counted only after its write-back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use quorate_anti_entropy::index::{self, Span, Summary};
+use quorate_anti_entropy::merkle::{Difference, KeyCounts};
+use quorate_protocol::admission::quota::Usage;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
+
+use crate::env::Disk;
+use crate::replica::loading::load_all;
+use crate::task::{AT_ONCE_MAX, Throttle, lock};
+use crate::{Env, Node};
+
+/// How often to count, in microseconds.
+const EVERY: u64 = 1_000_000;
+
+/// Parts whose index a node searches in that time, on average. A node with more of them counts less often.
+const PARTS_MAX: usize = 1_024;
+
+/// Most keys of a page.
+const KEYS_MAX: usize = 512;
+
+/// How far the time may go back before a part is counted again, in milliseconds. Estimates of the time vary a little.
+const BACK_MS_MAX: u64 = 2_000;
+
+/// The usage of keys, by their entries in the index.
+type Found = BTreeMap<Vec<u8>, Usage>;
+
+/// The counters of all parts that have keys with an expiry.
+#[derive(Debug, Default)]
+pub struct Expired {
+    /// No counter looks beyond this time. So a write of a key that expires later takes no lock here.
+    by_ms: AtomicU64,
+    parts: Mutex<BTreeMap<StoredPart, Counter>>,
+}
+
+#[derive(Debug)]
+struct Counter {
+    /// The expired keys under each prefix. The empty prefix stands for the whole part.
+    by_prefix: BTreeMap<Bytes, Usage>,
+    /// The lengths of the prefixes: a key looks up one prefix of each length.
+    lengths: BTreeSet<usize>,
+    /// The entries that are being read. All earlier entries are counted.
+    span: Span,
+    /// The keys in the span that were written since it was extended.
+    written: Found,
+    /// The time up to which the span has reached.
+    by_ms: u64,
+    /// Whether the counter may lack keys that expired long ago.
+    is_behind: bool,
+}
+
+impl Counter {
+    fn new(part: StoredPart, prefixes: &[Bytes], is_behind: bool) -> Self {
+        Self {
+            by_prefix: prefixes.iter().map(|prefix| (prefix.clone(), Usage::default())).collect(),
+            lengths: prefixes.iter().map(Bytes::len).collect(),
+            span: index::expired_by(part, 0),
+            written: Found::new(),
+            by_ms: 0,
+            is_behind,
+        }
+    }
+
+    fn extend(&mut self, part: StoredPart, by_ms: u64) {
+        self.by_ms = self.by_ms.max(by_ms);
+        self.span.end = index::expired_by(part, self.by_ms).end;
+    }
+
+    fn change(&mut self, entry: Vec<u8>, usage: [Usage; 2]) {
+        if entry < self.span.start {
+            self.count(entry, usage);
+        } else if entry < self.span.end {
+            self.written.insert(entry, usage[1]);
+        }
+    }
+
+    fn count(&mut self, entry: Vec<u8>, usage: [Usage; 2]) {
+        let entry = (entry, Vec::new());
+        let key = index::key(&entry);
+        for length in self.lengths.range(..=key.len()) {
+            if let Some(sum) = self.by_prefix.get_mut(&key[..*length]) {
+                sum.change(usage);
+            }
+        }
+    }
+
+    /// Counts the span up to `end`. The page must show all writes from before the span was extended.
+    fn add(&mut self, mut page: Found, end: Vec<u8>) {
+        let later = self.written.split_off(&end);
+        page.extend(std::mem::replace(&mut self.written, later));
+        page.into_iter().for_each(|(entry, usage)| self.count(entry, [Usage::default(), usage]));
+        self.span.start = end;
+    }
+
+    /// Ends a count. The next one reads what is left of the span.
+    fn end(&mut self) {
+        (self.span.end, self.written, self.is_behind) = (self.span.start.clone(), Found::new(), false);
+    }
+}
+
+impl Expired {
+    /// The usage of a part's expired keys under a prefix. None while the replica reads those that expired long ago.
+    pub fn of(&self, part: StoredPart, prefix: &[u8]) -> Option<Usage> {
+        let parts = lock(&self.parts);
+        let Some(counter) = parts.get(&part) else { return Some(Usage::default()) };
+        counter.by_prefix.get(prefix).copied().filter(|_| !counter.is_behind)
+    }
+
+    /// Counts a write. The caller holds the key's lock, and has queued the write.
+    pub(super) fn change(&self, key: &StorageKey, Difference { summaries, usage, .. }: &Difference) {
+        let changes = [[usage[0], Usage::default()], [Usage::default(), usage[1]]];
+        for (summary, change) in summaries.iter().zip(changes) {
+            if let Some(ms) = summary.ends_ms().filter(|ms| *ms <= self.by_ms.load(Ordering::SeqCst)) {
+                self.with(key.part(), |counter| counter.change(index::due(key.part(), ms, key.key()), change));
+            }
+        }
+    }
+
+    /// Drops the counter of a part.
+    pub(super) fn wipe(&self, part: StoredPart) {
+        lock(&self.parts).remove(&part);
+    }
+
+    fn with<T>(&self, part: StoredPart, work: impl FnOnce(&mut Counter) -> T) -> Option<T> {
+        lock(&self.parts).get_mut(&part).map(work)
+    }
+
+    /// Keeps a counter for just these parts and their prefixes, and extends each to `by_ms`.
+    fn extend(&self, wanted: &[(StoredPart, Vec<Bytes>)], by_ms: u64) {
+        let mut parts = lock(&self.parts);
+        let is_first = self.by_ms.load(Ordering::SeqCst) == 0;
+        let mut before = std::mem::take(&mut *parts);
+        for (part, prefixes) in wanted {
+            let fits = |it: &Counter| {
+                it.by_ms <= by_ms + BACK_MS_MAX && prefixes.iter().all(|prefix| it.by_prefix.contains_key(prefix))
+            };
+            let mut counter = match before.remove(part) {
+                Some(counter) if fits(&counter) => counter,
+                other => Counter::new(*part, prefixes, is_first || other.is_some()),
+            };
+            counter.extend(*part, by_ms);
+            parts.insert(*part, counter);
+        }
+        self.by_ms.store(parts.values().map(|counter| counter.by_ms).fold(by_ms, u64::max), Ordering::SeqCst);
+    }
+}
+
+/// Counts, as long as the node runs.
+pub(crate) async fn keep_counting_expired(node: &Node<impl Env>) {
+    loop {
+        let began = node.now();
+        let parts = count_expired(node).await;
+        node.env.sleep_until(began.after(EVERY * parts.div_ceil(PARTS_MAX).max(1) as u64)).await;
+    }
+}
+
+/// Counts the keys that have expired by now. Returns the number of parts that have keys with an expiry. Only one task
+/// may call this.
+pub async fn count_expired(node: &Node<impl Env>) -> usize {
+    let storage = &node.storage;
+    let expiring = |(part, counts): (StoredPart, KeyCounts)| (counts.expiring > 0).then_some(part);
+    let parts: Vec<_> = storage.with_trees(|trees| trees.parts().filter_map(expiring).collect());
+    let prefixes = |part| storage.prefixes.of(part).into_iter().map(|(prefix, _)| prefix).chain([Bytes::new()]);
+    let wanted: Vec<_> = parts.iter().map(|part| (*part, prefixes(*part).collect())).collect();
+    storage.expired.extend(&wanted, node.earliest_ms());
+    // The index shows only what is durable.
+    let is_synced = parts.is_empty() || node.disk.sync().await.is_ok();
+    for part in &parts {
+        while is_synced && count_page(node, *part).await.is_some() {}
+        storage.expired.with(*part, Counter::end);
+    }
+    parts.len()
+}
+
+/// Counts the next page of a part. None if no page is left, or the page cannot be read.
+async fn count_page(node: &Node<impl Env>, part: StoredPart) -> Option<()> {
+    let span = node.storage.expired.with(part, |counter| counter.span.clone()).filter(|span| !span.is_empty())?;
+    let entries = node.disk.read_index(part, vec![span.clone()], KEYS_MAX).await?;
+    let last = entries.last().filter(|_| entries.len() == KEYS_MAX);
+    let end = last.map_or(span.end, |(last, _)| [&last[..], &[0]].concat());
+    let mut page = Found::new();
+    for some in entries.chunks(AT_ONCE_MAX) {
+        let keys: Vec<_> = some.iter().map(|entry| StorageKey::new(part.1, part.0, index::key(entry))).collect();
+        load_all(node, keys.clone()).await;
+        let mut throttle = Throttle::new(node.now());
+        for (key, (entry, _)) in keys.iter().zip(some) {
+            throttle.next(node).await;
+            let record = node.with_record(key, |records, store| records.written(store, key)).ok()?;
+            if Summary::of(key.key(), &record).ends_ms().is_some_and(|ms| index::due(part, ms, key.key()) == *entry) {
+                page.insert(entry.clone(), KeyCounts::of(key.key(), &record).usage());
+            }
+        }
+    }
+    // The index may show a write that is not counted yet. Such a write holds its key's lock until it is.
+    node.storage.stripes.iter().for_each(|stripe| drop(lock(stripe)));
+    node.storage.expired.with(part, |counter| counter.add(page, end))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_protocol::BucketId;
+    use quorate_ring::PartitionId;
+
+    use super::*;
+
+    const PART: StoredPart = (BucketId(1), PartitionId(0));
+    const KEYS: [&[u8]; 2] = [b"kim:1", b"lee:1"];
+
+    /// The expiry and the size of each key.
+    type Held = [(u64, u64); 2];
+
+    fn usage(bytes: u64) -> Usage {
+        Usage { keys: 1, bytes }
+    }
+
+    fn entries(held: Held) -> impl Iterator<Item = (Vec<u8>, Usage)> {
+        KEYS.into_iter().zip(held).map(|(key, (ms, bytes))| (index::due(PART, ms, key), usage(bytes)))
+    }
+
+    /// Every order of four writes, before and after each page is read. A write may give its key any expiry.
+    #[test]
+    fn a_write_during_a_count_counts_once() {
+        for mut choices in 0..8_u64.pow(4) {
+            let (mut held, mut counter) = ([(1, 1), (2, 2)], Counter::new(PART, &["".into(), "kim:".into()], false));
+            let mut write = |held: &mut Held, counter: &mut Counter| {
+                let (key, new) = (usize::from(choices % 8 < 4), (1 + choices % 4, 4 + choices));
+                let old = std::mem::replace(&mut held[key], new);
+                counter.change(index::due(PART, old.0, KEYS[key]), [usage(old.1), Usage::default()]);
+                counter.change(index::due(PART, new.0, KEYS[key]), [Usage::default(), usage(new.1)]);
+                choices /= 8;
+            };
+            for by_ms in [2, 3] {
+                counter.extend(PART, by_ms);
+                while !counter.span.is_empty() {
+                    write(&mut held, &mut counter);
+                    let left: Found = entries(held).filter(|(entry, _)| counter.span.contains(entry)).collect();
+                    let page: Found = left.into_iter().take(1).collect();
+                    let end = page.keys().next().map_or(counter.span.end.clone(), |last| [&last[..], &[0]].concat());
+                    write(&mut held, &mut counter);
+                    counter.add(page, end);
+                }
+                counter.end();
+                let [kim, lee] = held.map(|(ms, bytes)| if ms <= by_ms { usage(bytes) } else { Usage::default() });
+                assert_eq!(Vec::from_iter(counter.by_prefix.values().copied()), [kim.and(lee), kim]);
+            }
+        }
+    }
+
+    #[test]
+    fn a_start_a_new_prefix_and_a_clock_that_was_set_back_count_again() {
+        let expired = Expired::default();
+        let counted_after = |prefixes: &[&'static str], by_ms| {
+            expired.extend(&[(PART, prefixes.iter().copied().map(Bytes::from).collect())], by_ms);
+            let meanwhile = expired.of(PART, b"");
+            expired.with(PART, |counter| {
+                let page = entries([(5_000, 1), (9_000, 2)]).filter(|(entry, _)| counter.span.contains(entry));
+                counter.add(page.collect(), counter.span.end.clone());
+                counter.end();
+            });
+            [meanwhile, expired.of(PART, b"")].map(|usage| usage.map(|it| it.bytes))
+        };
+        assert_eq!(counted_after(&[""], 5_000), [None, Some(1)]);
+        assert_eq!(counted_after(&[""], 9_000), [Some(1), Some(3)]);
+        assert_eq!(counted_after(&["", "lee:"], 9_000), [None, Some(3)]);
+        assert_eq!(expired.of(PART, b"lee:"), Some(usage(2)));
+        assert_eq!(counted_after(&[""], 9_000 - BACK_MS_MAX), [Some(3), Some(3)]);
+        assert_eq!(counted_after(&[""], 6_000), [None, Some(1)]);
+    }
+}
