@@ -1,7 +1,9 @@
 //! Values that expire.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use futures::{StreamExt, stream};
 use quorate_client::{Cas, Expect, Level};
 use quorate_lab::cluster::ClusterSpec;
 use tokio::time::sleep;
@@ -35,6 +37,120 @@ async fn a_value_expires_at_every_level_and_its_space_comes_back() {
         seen(purged >= 3.0, purged)
     })
     .await;
+}
+
+/// Three nodes with four partitions, which purge at this interval.
+fn purging_every(interval: &str) -> ClusterSpec {
+    let settings = vec![format!("peer.compare_every={interval}")];
+    ClusterSpec { settings, partitions: Some(4), doors: true, ..spec(3) }
+}
+
+fn redis(cluster: &TestCluster) -> redis::Connection {
+    let port = cluster.nodes().find_map(|node| node.doors()).expect("it has doors").redis_linearizable;
+    redis::Client::open(format!("redis://127.0.0.1:{port}")).and_then(|it| it.get_connection()).expect("it listens")
+}
+
+/// Leaves five keys that expire within a second: three values, a hash, and a list in pages. One more key is deleted,
+/// and one stays, with 5 bytes.
+async fn store_short_lived(cluster: &TestCluster) {
+    let bucket = cluster.client().await.default_bucket();
+    for level in [Level::One, Level::Quorum, Level::Linearizable] {
+        let put = bucket.put(level.to_string(), "v".repeat(1_000)).level(level).ttl(Duration::from_millis(1));
+        put.await.expect("a majority is there");
+    }
+    let mut commands = redis::pipe();
+    commands.hset("hash", "name", "kim").pexpire("hash", 1_000);
+    commands.rpush("list", vec!["v".repeat(200); 1_000]).pexpire("list", 1_000);
+    commands.set("deleted", "v").del("deleted").set("last", "v");
+    commands.exec(&mut redis(cluster)).expect("a majority is there");
+}
+
+/// Waits until `quota list` at n1 shows these keys and bytes.
+async fn until_counted(cluster: &TestCluster, keys: u64, bytes: u64) {
+    eventually("only the live keys count", async || {
+        let listed = cluster.cli(&["quota", "list", "--output", "json"]).await.exits(0).json();
+        seen(listed["buckets"][0]["keys"] == keys && listed["buckets"][0]["bytes"] == bytes, listed)
+    })
+    .await;
+}
+
+/// Expired keys once counted until their purge. So while a node was down, a bucket without a live key refused writes.
+#[tokio::test]
+async fn expired_keys_leave_a_quota_although_only_one_replica_is_up() {
+    let mut cluster = TestCluster::start(purging_every("1h")).await;
+    store_short_lived(&cluster).await;
+    cluster.cli(&["quota", "set", "default", "--keys", "2", "--bytes", "100"]).await.exits(0);
+    cluster.cli(&["sync"]).await.exits(0);
+    until_counted(&cluster, 1, 5).await;
+    cluster.restart(N1).await.unwrap_or_else(|error| panic!("{error}"));
+    cluster.cli(&["sync"]).await.exits(0);
+    for node in [N2, N3] {
+        cluster.kill(node).expect("it ran");
+    }
+    until_counted(&cluster, 1, 5).await;
+    // Paxos repair after the start may have removed the values of linearizable writes.
+    let stored = cluster.metrics(N1).await.sum("quorate_partition_keys_expiring");
+    assert!(stored >= 2.0, "only {stored} expired values are still stored");
+
+    let direct = cluster.direct(N1).await;
+    eventually("there is room for a key", async || {
+        let put = direct.put("one", "v", Level::One).await;
+        seen(put.is_ok(), put)
+    })
+    .await;
+    until_counted(&cluster, 2, 9).await;
+    eventually("live keys fill the quota", async || {
+        let put = direct.put("one", &"v".repeat(200), Level::One).await.and(direct.put("new", "v", Level::One).await);
+        seen(put.as_ref().is_err_and(|failure| failure.to_string().contains("quota")), put)
+    })
+    .await;
+}
+
+/// An expired value once stayed on the disk until every replica had agreed to its purge.
+#[tokio::test]
+async fn only_tombstones_wait_for_a_replica_that_is_down() {
+    let mut cluster = TestCluster::start(purging_every("1s")).await;
+    cluster.kill(N3).expect("it ran");
+    cluster.wait_until_noticed_dead(N3).await.unwrap_or_else(|error| panic!("{error}"));
+    store_short_lived(&cluster).await;
+    let until_removed = async |cluster: &TestCluster, node, tombstones: RangeInclusive<f64>| {
+        eventually("no expired value is stored", async || {
+            let metrics = cluster.metrics(node).await;
+            let held = ["expiring", "deleted"].map(|kind| metrics.sum(&format!("quorate_partition_keys_{kind}")));
+            seen(held[0] == 0.0 && tombstones.contains(&held[1]), held)
+        })
+        .await;
+    };
+    until_counted(&cluster, 1, 5).await;
+    for node in [N1, N2] {
+        until_removed(&cluster, node, 6.0..=6.0).await;
+    }
+
+    // Each of the four keys with a linearizable write may keep its tombstone for ten minutes.
+    cluster.restart(N3).await.unwrap_or_else(|error| panic!("{error}"));
+    for node in [N1, N2, N3] {
+        until_removed(&cluster, node, 0.0..=4.0).await;
+    }
+    assert_eq!(cluster.cli(&["keys", "--level", "all"]).await.exits(0).text(), "last\n");
+}
+
+/// Above 10,000 keys `DBSIZE` takes the counts of the replicas, which once included expired keys until their purge.
+#[tokio::test]
+async fn dbsize_counts_no_key_that_has_expired() {
+    let cluster = TestCluster::start(ClusterSpec { nodes: 1, ..purging_every("1h") }).await;
+    let bucket = cluster.client().await.default_bucket();
+    let put = async |key: u32| {
+        let ttl = if key < 200 { Duration::from_hours(1) } else { Duration::from_millis(1) };
+        bucket.put(key.to_string(), "v").level(Level::One).ttl(ttl).await.expect("the node is there");
+    };
+    stream::iter(0..10_200).for_each_concurrent(32, put).await;
+    let mut redis = redis(&cluster);
+    eventually("the lasting keys are left", async || {
+        let size = redis::cmd("DBSIZE").query::<u64>(&mut redis);
+        seen(size == Ok(200), size)
+    })
+    .await;
+    assert_eq!(cluster.metrics(N1).await.sum("quorate_partition_keys_expiring"), 10_200.0, "none is purged");
 }
 
 #[tokio::test]

@@ -1,4 +1,7 @@
 //! Tombstone garbage collection, a page at a time. [`quorate_anti_entropy::tombstones`] says why it is safe.
+//!
+//! A purge waits for a replica that is down, also for a former one. Expired values do not wait with it: a Paxos round
+//! removes each, as for a linearizable read, and leaves only a tombstone.
 
 use std::sync::Arc;
 
@@ -13,6 +16,7 @@ use quorate_protocol::api::validate::check_key;
 use quorate_protocol::membership::layout::Placed;
 use quorate_protocol::membership::rebalance::may_purge;
 use quorate_protocol::paxos::Past;
+use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::version::hlc::AHEAD_MS_MAX;
@@ -68,7 +72,7 @@ impl Purger {
                 self.left = Some((index, with_expired));
                 break;
             }
-            if is_worth_it && let Err(error) = self.purge_part(node, part).await {
+            if is_worth_it && let Err(error) = self.collect(node, part, with_expired && counts.expiring > 0).await {
                 tracing::debug!(%error, "records of deleted keys stay for now");
                 // Any other error would stop the next part too.
                 if !matches!(error, Interrupted::RefusedHere(Refusal::Damaged)) {
@@ -78,8 +82,15 @@ impl Purger {
         }
     }
 
-    async fn purge_part(&self, node: &Node<impl Env>, part: StoredPart) -> Result<(), Interrupted> {
+    async fn collect(&self, node: &Node<impl Env>, part: StoredPart, with_expired: bool) -> Result<(), Interrupted> {
         node.serves()?;
+        if with_expired && node.now() >= self.ends_from {
+            remove_expired(node, part).await?;
+        }
+        self.purge_part(node, part).await
+    }
+
+    async fn purge_part(&self, node: &Node<impl Env>, part: StoredPart) -> Result<(), Interrupted> {
         let Some(placed) = purgeable(node, part) else { return Ok(()) };
         if !can_succeed(node, part, &placed.homes).await? {
             return Ok(());
@@ -139,6 +150,33 @@ impl Gone {
             (gone, key.len() + record.eventual.bytes())
         })
     }
+}
+
+/// Removes the values of a part's expired keys, as long as that falls to this node.
+async fn remove_expired(node: &Node<impl Env>, part: StoredPart) -> Result<(), Refusal> {
+    let (now_ms, options) = (node.earliest_ms(), node.options());
+    let expired = move |key: &[u8], record: KeyRecord| {
+        let is_due = record.is_gone(now_ms) && record.eventual.has_expired(now_ms) && !record.is_unfinished();
+        let (stored, end_before_ms) = (StorageKey::new(part.1, part.0, key), Some(end_before_ms(now_ms, options)));
+        is_due.then_some((Gone { key: stored, end_before_ms, deleted: None }, key.len()))
+    };
+    let mut search = Search::new(part, index::expired_by(part, now_ms.saturating_sub(AHEAD_MS_MAX)), PAGE);
+    while removes_expired(node, part)
+        && let Some(page) = search.next(node, expired).await?
+    {
+        end_registers(node, &page).await;
+    }
+    Ok(())
+}
+
+/// Whether the purge of a part waits for a node that is down, a majority is up, and this node is the first of it.
+fn removes_expired(node: &Node<impl Env>, part: StoredPart) -> bool {
+    node.layout().of_part(part).is_some_and(|Placed { homes, leaving, .. }| {
+        let down = node.down(homes.iter().chain(leaving.iter().copied()));
+        !down.is_empty()
+            && ends_registers(homes, &down, node.me())
+            && Needed::majority(homes).is_met(homes, |replica| !down.contains(&replica))
+    })
 }
 
 /// Where a part lives, if this node may purge in it now.
