@@ -5,6 +5,7 @@ mod cert;
 mod quota;
 mod token;
 mod user;
+mod withdrawal;
 
 pub(crate) use audit::{AuditCommand, run as audit};
 pub(crate) use cert::{CertCommand, run as cert};

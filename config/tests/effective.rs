@@ -77,6 +77,7 @@ fn every_line_says_who_decided_it() {
 
     [tls]
     # directory is not set: no encryption, and no users  # default
+    trust_users_for = "1h"                               # default
 
     [store]
     block_cache = "1536 KiB"                        # --set store.block_cache

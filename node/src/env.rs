@@ -278,6 +278,8 @@ pub enum Write<'a> {
     Scrub(ScrubCursor),
     /// The peers that are missed, each with the microseconds of its absence.
     Absences(&'a [(NodeId, u64)]),
+    /// The age of the list of users.
+    UsersAge(UsersAge),
     /// How far a new replica has copied a part.
     Copy(StoredPart, &'a CopyCursor),
     /// Pages of a key, without its record. A nearly full disk accepts no new pages.
@@ -317,6 +319,15 @@ pub struct ScrubCursor {
     pub began_ms: u64,
     /// The next part to scrub, or `None` if the scrub has ended.
     pub next: Option<StoredPart>,
+}
+
+/// The stored age of the list of users. The order of the fields is part of the disk format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct UsersAge {
+    /// The time since a majority confirmed the node's layout.
+    pub micros: u64,
+    /// This machine's wall clock when the list had that age, in microseconds since 1970.
+    pub wall_micros: u64,
 }
 
 /// A selection of records to read, in the byte order of their keys.

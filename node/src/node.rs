@@ -23,13 +23,14 @@ use crate::admission::quota;
 use crate::coordinator::deferred::Deferred;
 use crate::coordinator::relay;
 use crate::coordinator::shards::Shards;
-use crate::env::{Disk, Env, Event};
+use crate::env::{Disk, Env, Event, UsersAge};
 use crate::membership::clock::ClusterClock;
 use crate::membership::identity::{Identity, neighbours};
 use crate::membership::lag::Lags;
 use crate::membership::peers::Peers;
 use crate::membership::placement::{Overrides, Placement};
 use crate::membership::readiness::Readiness;
+use crate::membership::trust::Trust;
 use crate::message::GatewayInbox;
 use crate::message::PurgedMark;
 use crate::repair::scrub::Scrub;
@@ -64,6 +65,7 @@ pub struct Node<E: Env> {
     pub identity: Identity,
     pub(crate) clock: ClusterClock,
     pub(crate) readiness: Mutex<Readiness>,
+    pub(crate) trust: Trust,
 
     /// The replica's in-memory state about its disk. The disk reports each commit to this storage.
     pub storage: Arc<Storage>,
@@ -131,6 +133,9 @@ pub struct Settings {
     pub timing: Timing,
     /// The cluster's key for contexts.
     pub seal: ContextSeal,
+    /// For how many microseconds after a majority has confirmed its layout the node trusts its list of users. `None`
+    /// on a node that has no users.
+    pub trust_period: Option<u64>,
     /// Most client requests in flight.
     pub requests_max: usize,
     /// The bytes of memory for requests in flight, see [`Budget`].
@@ -164,6 +169,8 @@ pub struct Boot<'a> {
     pub secret: [u8; 32],
     /// The identity check, which says which peers must accept the data directory.
     pub identity: IdentityCheck,
+    /// The last [`Write::UsersAge`](crate::env::Write::UsersAge) that is durable.
+    pub users_age: Option<UsersAge>,
 }
 
 /// How often tasks work and how long they wait, in microseconds.
@@ -235,6 +242,7 @@ impl<E: Env> Node<E> {
             provisional_epochs: ProvisionalEpochs::new(boot.storage.incarnation),
             clock: ClusterClock::new(options),
             readiness: Readiness::new(restarted_at.is_some()).into(),
+            trust: Trust::new(settings.trust_period, boot.users_age, boot.began),
             storage: boot.storage,
             loads: Arc::default(),
             disk_latency: DiskLatency::default(),

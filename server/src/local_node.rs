@@ -146,6 +146,14 @@ impl LocalNode {
         *principal == Principal::Anybody || principal.logged_in(&self.layout(), self.0.server.now_s()).is_ok()
     }
 
+    /// See [`quorate_node::Node::check_trust`].
+    ///
+    /// # Errors
+    /// The node's list of users has expired.
+    pub fn check_trust(&self, principal: &Principal) -> Result<(), Reason> {
+        self.0.server.node.check_trust(principal)
+    }
+
     /// Whether `principal` may inject faults.
     ///
     /// # Errors

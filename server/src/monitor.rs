@@ -226,14 +226,14 @@ impl Server {
     /// Returns the recorded activity, as far as `caller` may see it.
     pub(crate) fn activity(&self, caller: &Principal) -> Activity {
         let (monitor, layout, now_s) = (&self.node.env.monitor, self.node.layout(), self.now_s());
+        let may = |need: (Right, Option<&_>, &[u8])| {
+            self.node.check_trust(caller).is_ok() && caller.may(&layout, now_s, need).is_ok()
+        };
         let hide = |ShownKey { bucket, name }| ShownKey {
-            name: name.filter(|name| caller.may(&layout, now_s, (Right::Read, Some(&bucket), name)).is_ok()),
+            name: name.filter(|name| may((Right::Read, Some(&bucket), name))),
             bucket,
         };
-        let (is_admin, own) = (
-            caller.may(&layout, now_s, (Right::Admin, None, b"")).is_ok(),
-            caller.user_name().map(ToString::to_string),
-        );
+        let (is_admin, own) = (may((Right::Admin, None, b"")), caller.user_name().map(ToString::to_string));
         let slow = monitor.slow.lock().clone();
         let slow = slow.into_iter().map(|it| {
             let (user, from) = if is_admin || it.user == own { (it.user, it.from) } else { (None, None) };

@@ -13,6 +13,7 @@ use quorate_node::replica::change_log::retention;
 use quorate_node::replica::{disk_latency, storage, traces};
 use quorate_node::snapshot::participant;
 use quorate_node::transaction::recovery;
+use quorate_protocol::api::failure::Reason;
 use quorate_protocol::membership::identity::Directory;
 use quorate_protocol::membership::incarnation::Incarnations;
 use quorate_protocol::quorum::level::InvalidLevel;
@@ -170,6 +171,9 @@ impl Server {
         let has_others = |group| self.node.layout().get(group).is_some_and(|placed| placed.homes.len() > 1);
         if quorate_node::repair::sync::unreadable(&self.node).into_iter().any(has_others) {
             return Some("this node has damaged files: see `quorate status`".to_owned());
+        }
+        if self.node.refuses_users() {
+            return Some(Reason::USERS_EXPIRED.to_string());
         }
         // Being ready alone must not count once peers are back.
         (!is_served).then(|| self.node.check_ready().err())?.map(|why| why.to_string())

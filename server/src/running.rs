@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use quorate_config::Config;
 use quorate_rpc::net::Network;
 
+use crate::clock::micros;
 use crate::local_node::LocalNode;
 use crate::node::Server;
 use crate::server::{NEWCOMERS, ServeError, stop};
@@ -41,7 +42,7 @@ impl Running {
     pub fn can_change(key: &str) -> bool {
         key.starts_with("monitor.")
             || key.starts_with("trace.")
-            || matches!(key, "node.requests_in_flight_max" | "node.connections_max")
+            || matches!(key, "node.requests_in_flight_max" | "node.connections_max" | "tls.trust_users_for")
     }
 
     /// Applies the settings of `config` that can change while the node runs, see `can_change`.
@@ -51,6 +52,7 @@ impl Running {
         server.node.env.monitor.configure(&config.monitor);
         server.node.env.tracer.configure(&config.trace, server);
         server.node.in_flight.set_limit(config.node.requests_in_flight_max);
+        server.node.set_trust_period(micros(config.tls.trust_users_for));
         let clients = server.shares.room_for(wanted, server.config.cluster.nodes.len() + NEWCOMERS);
         if clients < wanted {
             tracing::warn!(clients, "node.connections_max needs more open files (ulimit -Hn, or LimitNOFILE=)");

@@ -330,6 +330,7 @@ pub(crate) fn open(
         secret: rand::random(),
         identity,
         began: Default::default(),
+        users_age: store.users_age(),
     };
     let (clock, links) = (Clock::start(options.initial_faults.skew_ms, since_epoch), Arc::default());
     let env = TokioEnv::new(config.node.id, clock, Arc::clone(&links), Arc::clone(&metrics));
@@ -376,6 +377,7 @@ pub(crate) fn settings(config: &Config, options: Options) -> Settings {
         options,
         timing: timing(config, options),
         seal: ContextSeal::new(config.cluster.id.as_str(), config.cluster.secret.as_ref().map(Secret::expose)),
+        trust_period: config.tls.directory.is_some().then(|| micros(config.tls.trust_users_for)),
         requests_max: config.node.requests_in_flight_max,
         request_memory: Sizes::of(config).requests,
         hint_limits: HintLimits {

@@ -24,7 +24,7 @@ use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_anti_entropy::merkle::{Tree, journal};
 use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Difference, Hint, HintLoad, MerkleTrees};
-use quorate_node::env::{CopyCursor, History, PageWrite, ScrubCursor};
+use quorate_node::env::{CopyCursor, History, PageWrite, ScrubCursor, UsersAge};
 use quorate_node::replica::traces;
 use quorate_node::replica::write_queue::{Full, Queue, Subject, WriteSeq};
 use quorate_protocol::api::feed::LogPosition;
@@ -69,6 +69,7 @@ pub(crate) struct Image {
     pub(crate) copies: BTreeMap<StoredPart, CopyCursor>,
     pub(crate) scrub: Option<ScrubCursor>,
     pub(crate) absences: Vec<(NodeId, u64)>,
+    pub(crate) users_age: Option<UsersAge>,
     pub(crate) index: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The Merkle journal, by the boot and the write that each piece begins with.
     pub(crate) journal: BTreeMap<(BootId, WriteSeq), Vec<u8>>,
@@ -95,6 +96,7 @@ pub(crate) enum Change {
     Copy(StoredPart, CopyCursor),
     Scrub(ScrubCursor),
     Absences(Vec<(NodeId, u64)>),
+    UsersAge(UsersAge),
 }
 
 /// A queued [`PageWrite`].
@@ -170,6 +172,7 @@ impl Image {
             Change::Copy(part, cursor) => _ = self.copies.insert(*part, cursor.clone()),
             Change::Scrub(cursor) => self.scrub = Some(*cursor),
             Change::Absences(absences) => self.absences.clone_from(absences),
+            Change::UsersAge(age) => self.users_age = Some(*age),
             Change::Purged(purged) => self.purged.clone_from(purged),
         }
     }

@@ -350,6 +350,7 @@ impl Node {
             epoch_floor,
             storage: Arc::new(Storage::new(loaded, 1, env.options.cache(), 0, env.options.core)),
             secret: [0; 32],
+            users_age: self.disk.durable().users_age,
             identity: self.vouching(env, &last),
         };
         let executor = Executor::new(self.id, binary, boot, env.options);

@@ -8,6 +8,7 @@ use quorate_protocol::membership::layout::{Layout, LayoutChange};
 use serde_json::json;
 
 use super::user::{find, random_digits};
+use super::withdrawal;
 use crate::args::globals::Output;
 use crate::error::CliError;
 use crate::membership::layout;
@@ -99,13 +100,18 @@ pub(super) fn named(layout: &Layout, name: &UserName, id: &str) -> Result<Digest
 }
 
 /// Ends one token, and lists the others.
-pub(super) async fn end(client: &Client, name: &UserName, ended: Digest, output: Output) -> Result<(), CliError> {
+pub(super) async fn end(
+    (client, before): (&Client, &Layout),
+    name: &UserName,
+    ended: Digest,
+    output: Output,
+) -> Result<(), CliError> {
     let change = |layout: &Layout| {
         let mut user = find(layout, name)?;
         user.tokens.retain(|known| *known != ended);
         Ok(LayoutChange::Access(AccessChange::SetUser(name.clone(), user)))
     };
-    let after = layout::change(client, None, change).await?;
+    let after = withdrawal::make((client, before), name, change).await?;
     output::note(format_args!("the token {} of {name} has ended", token::id(&ended)));
     list(client, &after, name, output)
 }

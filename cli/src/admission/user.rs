@@ -13,7 +13,7 @@ use quorate_rpc::login::SECRET_BYTES_MAX;
 use serde_json::json;
 
 use super::quota::{Limits, shown};
-use super::token;
+use super::{token, withdrawal};
 use crate::args::globals::{Globals, Output, operator};
 use crate::error::CliError;
 use crate::error::exit::Exit;
@@ -28,6 +28,8 @@ const PASSWORD_BYTES_MIN: usize = 8;
 /// Needs a cluster with TLS, and the right admin:*.
 ///
 /// When the command returns, the change is in force on all nodes that are up, also for connections that are open.
+/// A change that takes away a login or a right waits for every member. If one does not confirm it, the change stays
+/// made, and the command ends with 6.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UserCommand {
     #[command(subcommand)]
@@ -114,7 +116,7 @@ enum UserError {
 /// Runs the command.
 ///
 /// # Errors
-/// Exit 2 for a refused change, 6 if no node answers, 10 without the right.
+/// Exit 2 for a refused change, 6 if no node answers or a member has not confirmed a withdrawal, 10 without the right.
 pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<Exit, CliError> {
     let client = operator(globals).await?;
     let (_, before) = newest(&client).await?;
@@ -138,7 +140,7 @@ pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<Exit,
             if dry_run {
                 return output::dry_run(&format!("this ends the token {} of {name}", token_id(&ended)), globals.output);
             }
-            token::end(&client, &name, ended, globals.output).await
+            token::end((&client, &before), &name, ended, globals.output).await
         }
         Action::Revoke { name, dry_run: true, .. } => {
             before.changed(&LayoutChange::Access(AccessChange::Revoke(name.clone(), 0))).map_err(CliError::usage)?;
@@ -151,10 +153,10 @@ pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<Exit,
             return output::dry_run(&format!("this removes {name}, with its rights and logins"), globals.output);
         }
         Action::Revoke { name, .. } => {
-            end(&client, |at_s| AccessChange::Revoke(name.clone(), at_s), globals.output).await
+            end((&client, &before), &name, |at_s| AccessChange::Revoke(name.clone(), at_s), globals.output).await
         }
         Action::Remove { name, .. } => {
-            end(&client, |at_s| AccessChange::RemoveUser(name.clone(), at_s), globals.output).await
+            end((&client, &before), &name, |at_s| AccessChange::RemoveUser(name.clone(), at_s), globals.output).await
         }
     }?;
     Ok(Exit::Ok)
@@ -173,7 +175,7 @@ async fn set(
     output: Output,
 ) -> Result<(), CliError> {
     let known = |layout: &Layout| new.clone().map_or_else(|| find(layout, &wanted.name), Ok);
-    let grants = known(before).map_err(CliError::usage)?.grants;
+    let User { grants, password, .. } = known(before).map_err(CliError::usage)?;
     if let Some(grant) = wanted.disallow.iter().find(|grant| !grants.contains(grant)) {
         return Err(CliError::usage(UserError::NotGiven(wanted.name.clone(), grant.clone())));
     }
@@ -186,7 +188,12 @@ async fn set(
         user.quota = wanted.limits.over(user.quota);
         Ok(LayoutChange::Access(AccessChange::SetUser(wanted.name.clone(), user)))
     };
-    print(client, &*layout::change(client, None, change).await?, Some(&wanted.name), output)
+    let withdraws = !wanted.disallow.is_empty() || (password.is_some() && (wanted.password || wanted.no_password));
+    let after = match withdraws {
+        true => withdrawal::make((client, before), &wanted.name, change).await?,
+        false => layout::change(client, None, change).await?,
+    };
+    print(client, &after, Some(&wanted.name), output)
 }
 
 /// Reads a password, and returns its hash.
@@ -209,11 +216,16 @@ pub(super) fn random_digits() -> String {
 }
 
 /// Makes a change that revokes the certificates issued up to now.
-async fn end(client: &Client, change: impl Fn(u64) -> AccessChange, output: Output) -> Result<(), CliError> {
+async fn end(
+    (client, before): (&Client, &Layout),
+    name: &UserName,
+    change: impl Fn(u64) -> AccessChange,
+    output: Output,
+) -> Result<(), CliError> {
     // A slow clock here must not spare a certificate.
     let now = || client.now().max(SystemTime::now()).duration_since(UNIX_EPOCH).unwrap_or_default();
     let at_s = now().as_secs();
-    let layout = layout::change(client, None, |_| Ok(LayoutChange::Access(change(at_s)))).await?;
+    let layout = withdrawal::make((client, before), name, |_| Ok(LayoutChange::Access(change(at_s)))).await?;
     // Certificates are dated in whole seconds. One that is issued right after this command must be valid.
     tokio::time::sleep(Duration::from_secs(at_s + 1).saturating_sub(now())).await;
     print(client, &layout, None, output)

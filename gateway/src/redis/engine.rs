@@ -189,7 +189,11 @@ impl Gateway {
 
     /// Checks a right where no request to the node does so.
     pub(crate) fn allows(&self, who: &Principal, need: (Right, Option<&BucketName>, &[u8])) -> Result<(), Reason> {
-        if *who == Principal::Anybody { Ok(()) } else { who.may(&self.node.layout(), self.node.now_ms() / 1_000, need) }
+        if *who == Principal::Anybody {
+            return Ok(());
+        }
+        self.node.check_trust(who)?;
+        who.may(&self.node.layout(), self.node.now_ms() / 1_000, need)
     }
 
     pub(crate) fn has(&self, bug: Bug) -> bool {

@@ -3,7 +3,8 @@
 //! [`placement`] locates keys, [`peers`] has a [`failure_detector`] for each member, and [`clock`] tells the time of
 //! day. [`identity`] and [`readiness`] say whether this node serves and is ready. `stalls` notices a silent peer
 //! sooner than the failure detector, and [`impairment`] a slow or half connected one. [`distance`] has the round trips
-//! to far peers, and [`lag`] says how far this node is behind other regions.
+//! to far peers, and [`lag`] says how far this node is behind other regions. `trust` limits for how long a node that
+//! is cut off goes by its list of users.
 
 pub(crate) mod absence;
 pub mod clock;
@@ -16,3 +17,4 @@ pub mod peers;
 pub mod placement;
 pub mod readiness;
 pub(crate) mod stalls;
+pub(crate) mod trust;

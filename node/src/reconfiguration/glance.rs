@@ -29,10 +29,12 @@ pub(super) struct Glance(Option<(Ballot, RingEpoch)>);
 impl Glance {
     /// Reads the register and applies its layout, unless the register is known to be unchanged.
     pub(super) async fn read_if_changed(&mut self, node: &Node<impl Env>) -> Result<(), AgreeError> {
+        let asked = node.moment();
         let (epoch, views) = (node.epoch(), views_of_majority(node).await.unwrap_or_default());
         let highest = views.iter().map(|view| view.accepted).max();
         let is_same = |(ballot, at)| at == epoch && highest == Some(ballot);
         if self.0.is_some_and(is_same) {
+            node.renew_trust(asked);
             return Ok(());
         }
         self.0 = None;

@@ -89,6 +89,7 @@ pub async fn run(node: &Node<impl Env>) {
     let (mut began, mut rest, mut glance) = (node.now(), Rest { heal_at: node.now(), moves: None }, Glance::default());
     let mut absences = healing::StoredAbsences::recall(node);
     for round in 1..=u64::MAX {
+        node.count_trust();
         node.env.sleep_until(began.after(node.settings.timing.step_every)).await;
         began = node.now();
         absences.count(node);
@@ -101,7 +102,9 @@ pub async fn run(node: &Node<impl Env>) {
         };
         let agreed = match next {
             Some(next) => agree(node, Some(&next)).await.map(drop),
-            None if register::is_to_read(&node.layout(), node.me(), round) => glance.read_if_changed(node).await,
+            None if register::is_to_read(&node.layout(), node.me(), round) || node.is_trust_due() => {
+                glance.read_if_changed(node).await
+            }
             None => Ok(()),
         };
         if let Err(error) = agreed {
@@ -204,8 +207,12 @@ async fn without_damaged(node: &Node<impl Env>) -> Option<Layout> {
 pub async fn agree(node: &Node<impl Env>, next: Option<&Layout>) -> Result<bool, AgreeError> {
     let key = node.locate(register::BUCKET, register::KEY);
     let deadline = || node.now().after(node.agree_within());
+    let asked = node.moment();
     let held = chosen(node, Request::linearizable_read(key.clone(), deadline())).await?;
     let mut step = register::step(&node.layout(), &held, next, node.options())?;
+    if !matches!(step, Step::Learn(_)) {
+        node.renew_trust(asked);
+    }
     let has_proposed = matches!(step, Step::Write(_));
     if let Step::Write(change) = step {
         // A layout that no node can apply would block all later ones.
@@ -217,6 +224,7 @@ pub async fn agree(node: &Node<impl Env>, next: Option<&Layout>) -> Result<bool,
         let newer = Arc::new(newer);
         notify_all(node, TaskRequest::Store(Arc::clone(&newer))).await;
         learn(node, &newer).await?;
+        node.renew_trust(asked);
         tell(node).await;
     }
     Ok(has_proposed)

@@ -60,6 +60,8 @@ pub enum NodeCall<'a> {
     Connect,
     /// A call that shows the node's status, or where keys live.
     Status,
+    /// A call that shows the layout, or brings a change of it. The users in it and the change are checked separately.
+    Layout,
     /// A call that shows users, their usage, or what they have done.
     Users,
     /// A call that starts an anti-entropy sync or a scrub.
@@ -75,6 +77,24 @@ pub enum NodeCall<'a> {
 }
 
 impl NodeCall<'_> {
+    /// Checks a call like [`NodeCall::check`], and that the node still trusts its list of users. Connections and
+    /// status go on without that trust: clients find other nodes by them, and monitoring sees the outage.
+    ///
+    /// # Errors
+    /// The principal may not make the call, or the list has expired.
+    pub fn check_at(
+        self,
+        node: &Node<impl Env>,
+        principal: &Principal,
+        layout: &Layout,
+        now_s: u64,
+    ) -> Result<(), Reason> {
+        if !matches!(self, Self::Connect | Self::Status) {
+            node.check_trust(principal)?;
+        }
+        self.check(principal, layout, now_s)
+    }
+
     /// Checks that `principal` may make this call at `now_s`.
     ///
     /// # Errors
@@ -82,7 +102,7 @@ impl NodeCall<'_> {
     pub fn check(self, principal: &Principal, layout: &Layout, now_s: u64) -> Result<(), Reason> {
         let administers = |bucket| principal.may(layout, now_s, (Right::Admin, bucket, b""));
         match self {
-            Self::Connect | Self::Status => principal.logged_in(layout, now_s).map(drop),
+            Self::Connect | Self::Status | Self::Layout => principal.logged_in(layout, now_s).map(drop),
             Self::Backup if layout.version().has_backup_right() => {
                 principal.may(layout, now_s, (Right::Backup, None, b""))
             }
@@ -302,12 +322,12 @@ impl<E: Env> Guard<'_, E> {
     /// Waits until a call may begin. Returns who pays for its answer.
     ///
     /// # Errors
-    /// The caller lacks a right, or is beyond a quota.
+    /// The caller lacks a right or is beyond a quota, or the list of users has expired.
     pub async fn admit(&self, need: Need<'_>) -> Result<Payers, Reason> {
         let (layout, principal, now_s) = (self.node.layout(), self.principal, self.now_s);
         principal.logged_in(&layout, now_s)?;
         match need {
-            Need::Node(call) => call.check(principal, &layout, now_s).map(|()| Payers::new()),
+            Need::Node(call) => call.check_at(self.node, principal, &layout, now_s).map(|()| Payers::new()),
             Need::Client(client) => self.owns(client).then(Payers::new).ok_or(Reason::ForeignOperation),
             Need::Keys(keys) => self.admit_keys(&layout, keys).await,
             Need::Several(several) => {
@@ -352,6 +372,7 @@ impl<E: Env> Guard<'_, E> {
 
     async fn admit_keys(&self, layout: &Layout, keys: Keys<'_>) -> Result<Payers, Reason> {
         let (principal, now_s) = (self.principal, self.now_s);
+        self.node.check_trust(principal)?;
         let user = principal.logged_in(layout, now_s)?;
         let bucket = layout.buckets().get(&keys.bucket).map(|bucket| &bucket.name);
         let is_own_receipt = self.is_own_receipt(layout, user, &keys);

@@ -262,6 +262,12 @@ impl Principal {
         Err(Reason::Denied { who: self.to_string(), right: Grant::shown(right, bucket, prefix) })
     }
 
+    /// Whether the caller has logged in with a certificate of `admin`.
+    #[must_use]
+    pub fn has_admin_certificate(&self) -> bool {
+        matches!(self, Self::User(name, Credential::Certificate { .. }) if *name == UserName::admin())
+    }
+
     /// Returns the user's name, if the principal is a user.
     #[must_use]
     pub fn user_name(&self) -> Option<&UserName> {

@@ -177,8 +177,8 @@ impl Receipt {
 /// Why a coordinator did not carry out a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum Reason {
-    /// Too few replicas could be reached for the level.
-    #[error("{answered} of {needed} needed replicas answered")]
+    /// Too few replicas could be reached for the level. See also [`Reason::USERS_EXPIRED`].
+    #[error("{}", Shortfall::of(*needed, *answered))]
     Unavailable {
         /// Replicas the level needs.
         needed: u8,
@@ -380,6 +380,25 @@ pub enum Reason {
     NeedsConsensus,
 }
 
+/// The meanings of [`Reason::Unavailable`].
+#[derive(Debug, thiserror::Error)]
+enum Shortfall {
+    #[error("{answered} of {needed} needed replicas answered")]
+    Replicas { needed: u8, answered: u8 },
+    #[error(
+        "the node's list of users has expired: no majority has confirmed it within tls.trust_users_for; reconnect the \
+         node, or raise that setting and reload"
+    )]
+    UsersExpired,
+}
+
+impl Shortfall {
+    fn of(needed: u8, answered: u8) -> Self {
+        let is_expiry = Reason::Unavailable { needed, answered } == Reason::USERS_EXPIRED;
+        if is_expiry { Self::UsersExpired } else { Self::Replicas { needed, answered } }
+    }
+}
+
 /// The limit that a transaction, a push to a log or a command breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum Excess {
@@ -465,6 +484,10 @@ impl fmt::Display for Sized {
 }
 
 impl Reason {
+    /// The node has been cut off for so long that the caller may have lost its rights. No level needs zero replicas, so
+    /// these numbers mean nothing else, and clients of every release know to try another node.
+    pub const USERS_EXPIRED: Self = Self::Unavailable { needed: 0, answered: 0 };
+
     /// The key comes to more bytes than are allowed.
     #[must_use]
     pub fn state_too_large(bytes: usize, bytes_max: usize) -> Self {

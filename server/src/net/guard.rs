@@ -32,7 +32,8 @@ fn need(request: &Call) -> Need<'_> {
         Call::Compare {} | Call::Scrub {} => Need::Node(NodeCall::Heal),
         Call::Usage {} | Call::Audit {} | Call::Diagnostics {} => Need::Node(NodeCall::Users),
         // The handlers of these three calls make further checks themselves.
-        Call::WriteMany { .. } | Call::Layout {} | Call::ChangeLayout { .. } => Need::Node(NodeCall::Connect),
+        Call::WriteMany { .. } => Need::Node(NodeCall::Connect),
+        Call::Layout {} | Call::ChangeLayout { .. } => Need::Node(NodeCall::Layout),
         Call::Activity {} | Call::Traced { .. } | Call::ClusterVersion {} => Need::Node(NodeCall::Status),
         Call::MoveProgress {} | Call::Regions {} | Call::Lag {} | Call::View {} | Call::Links {} => {
             Need::Node(NodeCall::Status)
@@ -85,7 +86,7 @@ impl KvService {
 
     /// Whether the caller may make a call by this layout.
     pub(crate) fn may(&self, layout: &Layout, call: NodeCall<'_>) -> Result<(), Reason> {
-        call.check(&self.asker.principal, layout, self.server.now_s())
+        call.check_at(&self.server.node, &self.asker.principal, layout, self.server.now_s())
     }
 
     /// Counts a refusal, and logs a denial now and then.

@@ -25,7 +25,7 @@ use serde::Serialize;
 
 use super::commit::garbage::RECORD_BYTES;
 use super::commit::queue::Change;
-use super::engine::{ABSENCES_KEY, SCRUB_KEY};
+use super::engine::{ABSENCES_KEY, SCRUB_KEY, USERS_AGE_KEY};
 use super::records::{encoding, pages};
 use super::repair::index;
 use super::{Durability, Shared, Store, StoreError};
@@ -343,6 +343,7 @@ impl Tables for &Shared {
             Write::Traces(write) => Change::Traces(write.clone()),
             Write::Scrub(cursor) => Change::Note { key: SCRUB_KEY, value: encode(&cursor) },
             Write::Absences(absences) => Change::Note { key: ABSENCES_KEY, value: encode(&absences) },
+            Write::UsersAge(age) => Change::Note { key: USERS_AGE_KEY, value: encode(&age) },
             Write::Wipe(parts) => Change::Wipe { parts: parts.to_vec(), since: self.database.damages.names() },
         })
     }

@@ -64,6 +64,8 @@ pub(super) const LAYOUT_KEY: &[u8] = b"layout";
 pub(super) const SCRUB_KEY: &[u8] = b"scrub";
 /// Where the absences of the peers are in the table `meta`.
 pub(super) const ABSENCES_KEY: &[u8] = b"absences";
+/// Where the age of the list of users is in the table `meta`.
+pub(super) const USERS_AGE_KEY: &[u8] = b"users-age";
 
 /// The prefix of peers in the table `meta`. An earlier version kept something else under `peer`.
 pub(super) const PEER_PREFIX: &[u8] = b"seen";

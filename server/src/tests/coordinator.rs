@@ -92,6 +92,7 @@ async fn node() -> Node<Recorder> {
         epoch_floor: opened.epoch_floor,
         storage: opened.storage,
         secret: [0; 32],
+        users_age: None,
         identity: IdentityCheck::new([].into(), Directory::Known, options),
     };
     let settings = Settings { id: NodeId(9), shards: 1, ..settings(&config, options) };

@@ -70,6 +70,7 @@ impl Node {
                 | Change::Logged(..)
                 | Change::Scrub(_)
                 | Change::Absences(_)
+                | Change::UsersAge(_)
                 | Change::Tree(..)
                 | Change::Checkpoint(_) => {}
             }

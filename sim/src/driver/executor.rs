@@ -110,6 +110,8 @@ impl Executor {
             options: options.core,
             timing: timing(options),
             seal: ContextSeal::new("simulation", None),
+            // Simulated clients do not log in.
+            trust_period: None,
             requests_max: usize::MAX,
             request_memory: REQUEST_MEMORY,
             // All hints of a run are small.

@@ -125,6 +125,7 @@ impl Tables for DiskHost<'_> {
             Write::Logged(key) => Change::Logged(Key::of(key), WriteSeq(self.disk.queue().last().0 + 1)),
             Write::Scrub(cursor) => Change::Scrub(cursor),
             Write::Absences(absences) => Change::Absences(absences.to_vec()),
+            Write::UsersAge(age) => Change::UsersAge(age),
             Write::Tree(_) => return Ok(self.disk.queue().last()),
             Write::Wipe(parts) => {
                 self.admit()?;

@@ -20,8 +20,15 @@ UNDO = "tests/e2e/storage/test_undo_faults.py"
 INPUTS, GUARDS = "tests/e2e/storage/test_backup_inputs.py", "tests/e2e/storage/test_backup_guards.py"
 ADMIN, CLIENT_API = "tests/processes/admin.rs", "tests/processes/client_api"
 OTHER_CONTENT = "tests/e2e/consistency/test_idempotency.py::test_the_same_text_with_other_content_is_refused"
+USER_LIST = "tests/e2e/security/test_user_list.py"
 # Rows that another test provokes and cures.
 ELSEWHERE = {
+    "list of users has expired": (
+        f"{USER_LIST}::test_a_node_that_is_cut_off_refuses_users_until_the_setting_is_raised_or_it_is_back"
+    ),
+    "the change is made, but is not confirmed by": (
+        f"{USER_LIST}::test_a_withdrawal_fails_while_a_member_has_not_confirmed_it"
+    ),
     "is encrypted with another key": REFUSED,
     "no backup is from": REFUSED,
     "a key is a line that begins with": f"{INPUTS}::test_a_line_that_is_no_usable_key_is_named",

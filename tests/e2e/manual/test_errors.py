@@ -9,6 +9,7 @@ from pages import ROOT, read
 ERRORS = {
     "backup/src/error.rs": "ArchiveError",
     "cli/src/admission/user.rs": "UserError",
+    "cli/src/admission/withdrawal.rs": "Unconfirmed",
     "cli/src/backup.rs": "BackupError",
     "cli/src/server.rs": "SetUpError",
     "cli/src/server/logging.rs": "NoFilter",
@@ -31,7 +32,7 @@ ERRORS = {
     "protocol/src/api/bucket.rs": "InvalidBucket",
     "protocol/src/paxos/state.rs": "Inapplicable",
     "protocol/src/quorum/level.rs": "InvalidLevel",
-    "protocol/src/api/failure.rs": "Reason Excess",
+    "protocol/src/api/failure.rs": "Reason Shortfall Excess",
     "protocol/src/replica.rs": "Refusal",
     "protocol/src/client/op_ids.rs": "LanesExhausted",
     "rpc/src/hello.rs": "HelloRefusal HelloError",

@@ -12,7 +12,7 @@ use quorate_server::{Auditor, ConnectionSlot, LocalNode};
 
 use super::{Cell, Gateway, newest};
 use crate::direct::DirectRead;
-use crate::failure::Kind::{Denied, NotLoggedIn};
+use crate::failure::Kind::{Denied, NotLoggedIn, Unavailable};
 use crate::redis::resp::{Error, SIBLINGS};
 
 /// A connection's current bucket, level and login.
@@ -57,11 +57,18 @@ impl Caller {
 
     /// Checks a right that a command needs. Without the right, notes the denial and returns the command's error.
     pub(crate) fn require(&self, right: Right, db: usize, prefix: &[u8]) -> Result<(), Error> {
-        self.may(right, db, prefix).map_err(|reason| {
-            self.node().note_denial(&reason);
-            let kind = if reason == Reason::NotLoggedIn { NotLoggedIn } else { Denied };
-            Error::Gateway(kind, format!("{reason}; not applied").into())
-        })
+        self.may(right, db, prefix).map_err(|reason| self.denied(&reason))
+    }
+
+    /// Notes a denial, and returns the command's error.
+    pub(crate) fn denied(&self, reason: &Reason) -> Error {
+        self.node().note_denial(reason);
+        let kind = match *reason {
+            Reason::NotLoggedIn => NotLoggedIn,
+            Reason::USERS_EXPIRED => Unavailable,
+            _ => Denied,
+        };
+        Error::Gateway(kind, format!("{reason}; not applied").into())
     }
 
     /// The node, whose logs name this caller.

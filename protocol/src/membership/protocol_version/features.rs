@@ -148,5 +148,7 @@ features! {
         /// Whether the ring is [even](quorate_ring::Headroom::is_even), and the layout's own copies survive a zone.
         places_evenly else "One zone may have most of the copies of a key, or of the layout, and more than 50 nodes \
             fill unevenly.",
+        /// Whether a node that is cut off stops trusting its list of users, and stores the age of that list.
+        expires_user_lists else "Lists of users never expire.",
     }
 }

@@ -7,7 +7,7 @@ use std::num::Wrapping;
 use std::time::{Duration, Instant};
 
 use quorate_anti_entropy::index::{Summary, changes, is_checked, of_part};
-use quorate_node::env::ScrubCursor;
+use quorate_node::env::{ScrubCursor, UsersAge};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart, after_prefix, prefix};
 use rocksdb::DBRawIterator;
@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::index;
 use crate::store::commit::queue::Change;
-use crate::store::engine::{Engine, SCRUB_KEY, bounded};
+use crate::store::engine::{Engine, SCRUB_KEY, USERS_AGE_KEY, bounded};
 use crate::store::error::StoreError;
 use crate::store::{Durability, Shared, Store};
 
@@ -99,6 +99,11 @@ impl Store {
     /// Where the scrub of an earlier process was.
     pub(crate) fn scrub_cursor(&self) -> Option<ScrubCursor> {
         self.note(SCRUB_KEY)
+    }
+
+    /// The age of the list of users, as an earlier process has stored it.
+    pub(crate) fn users_age(&self) -> Option<UsersAge> {
+        self.note(USERS_AGE_KEY)
     }
 
     /// Reads an entry of the table `meta` that the node can do without.

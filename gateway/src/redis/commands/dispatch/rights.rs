@@ -12,7 +12,11 @@ use crate::redis::resp::Error;
 
 impl Caller {
     pub(crate) fn check_rights(&self, db: usize, command: &Command, args: &[Bytes]) -> Result<(), Error> {
-        if self.principal == Principal::Anybody || command.is_script() {
+        if self.principal == Principal::Anybody || command.needs_no_login() {
+            return Ok(());
+        }
+        self.gateway.node.check_trust(&self.principal).map_err(|reason| self.denied(&reason))?;
+        if command.is_script() {
             return Ok(());
         }
         let flush = if self.gateway.node.config().redis.flush_needs_admin { Admin } else { Write };
