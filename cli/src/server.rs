@@ -172,10 +172,7 @@ fn check_and_serve(config: Config, command: &Server, set_filter: SetFilter) -> R
     if let Some(slowness) = crate::binary::slowness() {
         warn!("{slowness}");
     }
-    let is_of_node = |name: &str| ["db", "identity", "lock"].contains(&name.split('.').next().unwrap_or(name));
-    if let Err(warning) = private::close(&config.node.data_dir, is_of_node) {
-        warn!(%warning, "data directory");
-    }
+    private::close_new_files(&config.node.data_dir);
     let mut builder = runtime::Builder::new_multi_thread();
     if let Some(threads) = config.node.worker_threads {
         builder.worker_threads(threads);
@@ -252,6 +249,11 @@ async fn serve(config: Config, command: &Server, set_filter: SetFilter) -> Resul
         node = start => node.inspect_err(advise)?,
         () = while_waiting(&mut shutdown, &listeners), if auto => return Ok(()),
     };
+    // Only now, because a directory that is refused must stay as it is.
+    let is_of_node = |name: &str| ["db", "identity", "lock", "audit"].contains(&name.split('.').next().unwrap_or(name));
+    if let Err(warning) = private::close_entries(&config.node.data_dir, is_of_node) {
+        warn!(%warning, "data directory");
+    }
     if explains {
         standalone::introduce(&config, &listeners);
     }

@@ -161,6 +161,17 @@ groups:
           description: >-
             Run `quorate status`, which says when the cluster heals by itself, or why it waits. Start the node that is
             down, or wait until a rebuilt node is filled. If a node is gone for good, use `quorate node replace`.
+      - alert: QuorateHealingWaits
+        expr: >-
+          max by (job, reason) (quorate_healing_waits) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The copies of a node that is down are due to be replaced, and something stands in the way.
+          description: >-
+            Run `quorate status`, which names the cure.
       - alert: QuorateDamagedFile
         expr: >-
           quorate_damaged_files > 0
@@ -221,18 +232,6 @@ groups:
             Two nodes reach each other again, but have not compared their data since. Missed writes stay missing.
           description: >-
             Run `quorate repair`, and read what it says.
-      - alert: QuorateConfigurationOutgrown
-        expr: >-
-          quorate_configuration_outgrown > 0
-        for: 15m
-        labels:
-          severity: warning
-        annotations:
-          summary: >-
-            The node's configuration lists too few members. If the node lost its disk while the other members are out of
-            reach, `--auto` would found a second cluster.
-          description: >-
-            List all members under `[[cluster.node]]`, or add `--join` to the node's command. Then restart the node.
       - alert: QuorateOverloaded
         expr: >-
           rate(quorate_overloaded_total[5m]) > 0

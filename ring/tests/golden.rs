@@ -79,7 +79,7 @@ fn even_rings() {
         assert_eq!(before, even);
     }
     let differing = [fingerprints((1..=100).map(member).collect(), 3), fingerprints(zoned(9), 5)];
-    assert_eq!(differing.map(|[_, even]| format!("{even:016x}")), ["GOLD1", "GOLD2"]);
+    assert_eq!(differing.map(|[_, even]| format!("{even:016x}")), ["9bcbc9c06b14f76a", "de6dc3f117e977ec"]);
 }
 
 /// The release of format 1 computed the fingerprints. A line has the zone of each member from n1 on (a dot is none),

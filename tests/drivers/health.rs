@@ -38,8 +38,8 @@ async fn unavailable_at(client: &Client, node: NodeId) -> usize {
 }
 
 async fn compare(cluster: Cluster, seed: u64, [outage, cut_but_served]: [Sometimes; 2]) {
-    let client = cluster.client().await;
-    let layout = client.layout_of(NodeId(1)).await.expect("it answers").expect("it has a layout");
+    let (client, operator) = (cluster.client().await, cluster.client_of(Client::builder().operator()).await);
+    let layout = operator.layout_of(NodeId(1)).await.expect("it answers").expect("it has a layout");
     let of_partition = |key: String| (layout.partitions().of_key(key.as_bytes()), key);
     let keys = BTreeMap::from_iter((0..200).map(|number| of_partition(format!("k{number}"))));
     assert_eq!(keys.len(), usize::from(SHAPE.partitions));
@@ -51,7 +51,9 @@ async fn compare(cluster: Cluster, seed: u64, [outage, cut_but_served]: [Sometim
     for node in live {
         statuses.insert(node, client.status_of(node).await.expect("it lives"));
         let (said, bucket) = (unavailable_at(&client, node).await, client.via(node));
-        let serves = async |key| bucket.put(key, "v").await.is_ok() && bucket.get(key).await.is_ok();
+        let put_and_get = async |key| bucket.put(key, "v").await.and(bucket.get(key).await);
+        let serves =
+            async |key| put_and_get(key).await.inspect_err(|error| println!("through {node}: {error}")).is_ok();
         let here = join_all(keys.values().map(serves)).await;
         let failed = here.iter().filter(|is_served| !**is_served).count();
         // A node knows only roughly which links between others are cut, and then errs toward caution.

@@ -114,8 +114,11 @@ impl Place {
                 String::from_utf8_lossy(&bytes).parse()?
             }
         };
-        if may_make && let Err(warning) = private::close(Path::new(&self.place), Archive::has_entry) {
-            note(format_args!("warning: {warning}"));
+        if may_make {
+            private::close_new_files(Path::new(&self.place));
+            if let Err(warning) = private::close_entries(Path::new(&self.place), Archive::has_entry) {
+                note(format_args!("warning: {warning}"));
+            }
         }
         Ok(Archive::open(&self.place, may_make, identities, |text| note(text)).await?)
     }

@@ -55,7 +55,7 @@ enum InitError {
 /// Runs the command.
 ///
 /// # Errors
-/// Exit 2 if there is a cluster, 6 if some node does not answer or serve, 7 if the answer is lost, 10 without the right.
+/// Exit 2 if there is a cluster, 6 if some node does not answer or serve, 7 if the answer is lost, 10 if denied.
 pub(crate) async fn run(command: &InitCommand, globals: &Globals) -> Result<Exit, CliError> {
     let (network, key) = (network(globals)?, command.secret.key()?);
     let until = Instant::now() + globals.timeout.unwrap_or(WAIT);

@@ -444,13 +444,13 @@ fn m14b_a_put_while_one_of_two_homes_is_replaced_then_a_read() {
 #[test]
 fn m14d_one_of_two_homes_is_taken_for_dead() {
     let both = moves(&[&[Put(10)], &[Get]], &[0, 1], &[0, 2]);
-    holds(&Scenario { absent: Some(1), last_waits: true, prelude: &[], ..both }, 1, &[]);
+    holds(&Scenario { absent: Some(1), last_waits: true, prelude: &[], ..both }, 19_192, &[]);
 }
 
 #[test]
 fn m14e_the_home_that_proposes_is_taken_for_dead() {
     let both = moves(&[&[Put(10)], &[Get]], &[0, 1], &[1, 2]);
-    holds(&Scenario { absent: Some(0), last_waits: true, prelude: &[], ..both }, 1, &[]);
+    holds(&Scenario { absent: Some(0), last_waits: true, prelude: &[], ..both }, 15_855, &[]);
 }
 
 /// A home once counted as full that had accepted a put and not heard that it was chosen. The first eventual read showed

@@ -95,7 +95,7 @@ def test_a_node_alone_that_was_started_without_its_disk_gets_it_back(tmp_path):
         disk = shop.move_away(1)
         shop.does_not_start(1, "holds no data of a node")
         shop.start(1, "--auto")
-        shop.until_ready()
+        shop.logs(1, "mount the disks")
         shop.bring_back(1, disk)
 
 

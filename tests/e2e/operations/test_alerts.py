@@ -134,8 +134,8 @@ def agreed_safety(nodes):
     """Waits until all nodes know who is down. Their metrics, their console and `status` then have the same figures."""
     eventually(lambda: all(nodes.metric("quorate_peer_up", it) == len(nodes.processes) - 1 for it in nodes.processes))
     node = min(nodes.processes)
-    safety = nodes.json("status", node=node)["safety"]
-    assert nodes.run("status", node=node).startswith(safety["summary"] + "\n")
+    safety = nodes.json("status", node=node, code=None)["safety"]
+    assert nodes.run("status", node=node, code=None).startswith(safety["summary"] + "\n")
     eventually(lambda: nodes.http("GET", "/v1/cluster", node=node).json()["safety"] == safety)
     for name in "partitions_under_replicated", "partitions_unavailable", "failures_tolerated":
         assert {nodes.metric(f"quorate_{name}", it) for it in nodes.processes} == {safety[name]}

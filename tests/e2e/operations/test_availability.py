@@ -17,7 +17,7 @@ def test_a_node_that_restarts_alone_serves_the_weak_levels(tmp_path):
             eventually(lambda: shop.metric("quorate_provisional"))
             shop.do(f"put cart {value} --level one")
             shop.do(f"call SADD seen {value} --level any")
-        assert shop.keys(level="one") == KEYS and "weak levels only" in shop.do("status")
+        assert shop.keys(level="one") == KEYS and "weak levels only" in shop.do("status", code=6)
         for line in "get cart", "put cart beer", "incr count", "count":
             shop.refuses(line, "waits for its peers to accept its data directory")
         for port in 8400, 9400:

@@ -154,7 +154,7 @@ def test_the_unit_runs_a_node_from_its_first_start_to_the_purge(machine):
 
 def test_the_unit_still_takes_init_for_one_start(machine):
     """The manual of the first release starts a node so, and scripts do."""
-    certificates, install, first_start, _ = blocks("On real machines")
+    certificates, install, first_start, *_ = blocks("On real machines")
     machine(certificates + install + "ip address add 10.0.0.1 dev lo")
     machine("echo OPTIONS=--init >/run/quorate.once\n" + first_start)
     machine("test -s /var/lib/quorate/identity -a ! -e /run/quorate.once")

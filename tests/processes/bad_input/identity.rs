@@ -237,7 +237,7 @@ async fn a_node_that_lost_its_data_directory_serves_nothing_while_nobody_can_tel
         cluster
             .cli(&["status"])
             .await
-            .exits(0)
+            .exits(6)
             .says("n3 has started and waits for its peers")
             .text()
             .contains("serves nothing")

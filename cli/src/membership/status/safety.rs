@@ -58,8 +58,8 @@ pub(super) fn copies(layout: &Layout) -> Vec<String> {
     });
     let unconfirmed = layout.unconfirmed_copies().map(|BucketProperties { name, replicas, .. }| {
         format!(
-            "bucket {name} keeps {replicas} of 3 copies, perhaps only because the cluster was smaller once. Run `quorate \
-             bucket set {name} --replicas 3`, or confirm the number with `--replicas {replicas}`"
+            "bucket {name} keeps {replicas} of 3 copies, perhaps only because the cluster was smaller once. Run \
+             `quorate bucket set {name} --replicas 3`, or confirm the number with `--replicas {replicas}`"
         )
     });
     short.chain(unconfirmed).collect()

@@ -482,8 +482,8 @@ impl Layout {
         Ok(next.fitted_to_members(self))
     }
 
-    /// Takes back the copies that buckets have made for new members, as far as these members do not stay. A bucket never
-    /// keeps fewer copies than the members from before could hold.
+    /// Takes back the copies that buckets have made for new members, as far as these members do not stay. A bucket
+    /// never keeps fewer copies than the members from before could hold.
     fn shrink_after_joins(&mut self, before: &Self) {
         let were_there = before
             .members

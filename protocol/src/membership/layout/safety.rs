@@ -1,8 +1,8 @@
 //! Data safety: which partitions lack a copy or a majority, and how many further nodes may fail.
 //!
-//! `quorate status`, `/readyz`, the console and the metrics all judge by [`Layout::is_served`]. They differ only in what
-//! they know of the links between nodes. A partition counts once, by its worst bucket.
-//! For example, with a bucket of one copy the cluster tolerates no failure, however many copies other buckets keep.
+//! `quorate status`, `/readyz`, the console and the metrics all judge by [`Layout::is_served`]. They differ only in
+//! what they know of the links between nodes. A partition counts once, by its worst bucket. For example, with a bucket
+//! of one copy the cluster tolerates no failure, however many copies other buckets keep.
 
 use std::collections::BTreeSet;
 use std::fmt;
