@@ -56,7 +56,7 @@ async fn compare(cluster: Cluster, seed: u64, [outage, cut_but_served]: [Sometim
             async |key| put_and_get(key).await.inspect_err(|error| println!("through {node}: {error}")).is_ok();
         let here = join_all(keys.values().map(serves)).await;
         let failed = here.iter().filter(|is_served| !**is_served).count();
-        // A node knows only roughly which links between others are cut, and then errs toward caution.
+        // A node does not count a replica that only another replica reaches.
         assert!(said == failed || (is_cut && said > failed), "{node} calls {said} unavailable, and {failed} fail");
         served.push(here);
     }

@@ -12,6 +12,7 @@
 //! An impaired peer still gets every write and counts for every quorum. Safety does not depend on any of this.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 
@@ -21,7 +22,7 @@ use quorate_ring::NodeId;
 
 use super::distance::NEAR_MICROS_MAX;
 use crate::message::{TaskRequest, TaskResponse};
-use crate::task::note_within;
+use crate::task::{lock, note_within};
 use crate::{Env, Node};
 
 /// A slow peer takes more than this many times the median round trip of its region.
@@ -42,6 +43,8 @@ pub(crate) struct Impairment {
     is_slow: AtomicBool,
     /// The number of live peers that the node misses, by its own report.
     missed: AtomicU8,
+    /// The peers that were down or slow for the node, by that report.
+    suspects: Mutex<Vec<NodeId>>,
     reported_at: AtomicU64,
     /// Whether the node has gone down since the last look at it.
     pub(super) has_fallen: AtomicBool,
@@ -78,6 +81,12 @@ pub(crate) fn missed_by(node: &Node<impl Env>, member: NodeId) -> u8 {
     if member == node.me() { missed(&node.peers.own) } else { node.peers.with_impairment(member, missed).unwrap_or(0) }
 }
 
+/// Whether a half connected peer has reported that it misses `other`, which is not just slow.
+pub(crate) fn is_cut_from(node: &Node<impl Env>, peer: NodeId, other: NodeId) -> bool {
+    let misses = |it: &Impairment| it.missed.load(Relaxed) > 0 && lock(&it.suspects).contains(&other);
+    node.peers.with_impairment(peer, misses) == Some(true) && !is_slow(node, other)
+}
+
 /// Returns the slow peers, each with its round trip in microseconds.
 pub fn slow_peers(node: &Node<impl Env>) -> Vec<(NodeId, u64)> {
     let peers = node.peers.all();
@@ -94,6 +103,7 @@ pub fn half_connected(node: &Node<impl Env>) -> Vec<NodeId> {
 /// Notes a peer's report, and returns those of its `suspects` that this node reaches well.
 pub(crate) fn hear(node: &Node<impl Env>, from: NodeId, mut suspects: Vec<NodeId>, missed: u8) -> Vec<NodeId> {
     node.peers.with_impairment(from, |it| {
+        lock(&it.suspects).clone_from(&suspects);
         it.missed.store(missed, Relaxed);
         it.reported_at.store(node.now().0, Relaxed);
     });

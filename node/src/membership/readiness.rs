@@ -14,7 +14,7 @@ use quorate_ring::NodeId;
 use thiserror::Error;
 
 use crate::membership::failure_detector::FailureDetector;
-use crate::membership::impairment::missed_by;
+use crate::membership::impairment::is_cut_from;
 use crate::task::lock;
 use crate::{Env, Node};
 
@@ -100,11 +100,9 @@ impl<E: Env> Node<E> {
         self.layout().safety_over(|one, other| serves && self.knows_link(one, other))
     }
 
-    /// Whether this node reaches two members, and takes them to reach each other. A member reports only how many peers
-    /// it misses, so two members that both miss some are taken to miss each other.
+    /// Whether this node reaches two members, and the first has not reported that it misses the second.
     fn knows_link(&self, one: NodeId, other: NodeId) -> bool {
-        let may_be_cut = |node| node != self.me() && missed_by(self, node) > 0;
-        self.is_up(one) && self.is_up(other) && !(one != other && may_be_cut(one) && may_be_cut(other))
+        self.is_up(one) && self.is_up(other) && !is_cut_from(self, one, other)
     }
 
     /// How many partitions of a bucket can be read and written at a level through this node.
