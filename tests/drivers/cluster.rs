@@ -10,7 +10,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use quorate_client::{Client, ClientBuilder, Level, NodeId, Status};
 use quorate_config::{Config, SourceFile, Sources};
 use quorate_gateway::{Harness, Listeners};
+use quorate_protocol::membership::layout::LayoutChange;
 use quorate_rpc::hello::{Class, Hello, introduce};
+use quorate_rpc::kv::LayoutRequest;
 use quorate_rpc::net::{Network, Stream};
 use quorate_server::store::MemoryDisk;
 use quorate_server::{ServeOptions, Surroundings, start};
@@ -28,9 +30,6 @@ pub(crate) const HERE: &str = "test";
 
 /// How long anything may take, in virtual time.
 const PATIENCE: Duration = Duration::from_secs(30);
-
-/// Longest simulation, in virtual time.
-const DURATION_MAX: Duration = Duration::from_secs(300);
 
 /// Runs with gateways are long, so they take larger steps.
 const GATEWAY_STEP: Duration = Duration::from_millis(4);
@@ -53,10 +52,19 @@ pub(crate) struct Shape {
     /// Further tables of the configuration.
     pub(crate) settings: &'static str,
     pub(crate) step: Duration,
+    /// The longest simulation, in virtual time.
+    pub(crate) lasts: Duration,
 }
 
 impl Shape {
-    const THREE: Self = Self { nodes: 3, partitions: 256, zones: 0, settings: "", step: Duration::from_millis(1) };
+    pub(crate) const THREE: Self = Self {
+        nodes: 3,
+        partitions: 256,
+        zones: 0,
+        settings: "",
+        step: Duration::from_millis(1),
+        lasts: Duration::from_secs(300),
+    };
     pub(crate) const WITH_GATEWAYS: Self =
         Self { partitions: 16, settings: GATEWAY_CONFIG, step: GATEWAY_STEP, ..Self::THREE };
 }
@@ -156,7 +164,7 @@ pub(crate) fn run(
     count_panics();
     let mut builder = turmoil::Builder::new();
     let (least, most) = weather.latency_ms;
-    builder.rng_seed(weather.seed).simulation_duration(DURATION_MAX).fail_rate(weather.fail_rate).repair_rate(0.2);
+    builder.rng_seed(weather.seed).simulation_duration(shape.lasts).fail_rate(weather.fail_rate).repair_rate(0.2);
     builder.min_message_latency(Duration::from_millis(least)).max_message_latency(Duration::from_millis(most));
     builder.tick_duration(shape.step);
     if harness.is_some() {
@@ -284,6 +292,17 @@ impl Cluster {
             })
             .await;
         }
+    }
+
+    /// Changes the layout through n1, as an operator does.
+    pub(crate) async fn change_layout(&self, change: &LayoutChange) {
+        let operator = self.client_of(Client::builder().operator()).await;
+        self.until(&format!("n1 could {change}"), async || {
+            let layout = operator.layout_of(N1).await.expect("n1 is up").expect("an operator may see it");
+            let request = LayoutRequest::new(change.clone(), layout.epoch(), None);
+            operator.change_layout(N1, request).await.is_ok_and(|answer| answer.is_ok())
+        })
+        .await;
     }
 
     /// Loses every message between the node and everybody else.

@@ -57,7 +57,7 @@ fn costs(
     work: impl AsyncFnOnce(&Cluster, &mut Meter) + 'static,
 ) -> (Cost, Vec<(&'static str, Cost)>) {
     let settings = format!("{SETTINGS}heartbeat_interval = \"{heartbeat_seconds}s\"\n").leak();
-    let shape = Shape { nodes, partitions, zones: ZONES, settings, step: STEP };
+    let shape = Shape { nodes, partitions, zones: ZONES, settings, step: STEP, ..Shape::THREE };
     let (done, costs) = std::sync::mpsc::channel();
     let weather = Weather { latency_ms: (0, 0), ..Weather::calm(1) };
     run(weather, shape, Some(Rc::new(Harness::default)), async move |cluster| {

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use crate::cluster::{Cluster, Shape, Sometimes, Weather, run};
 
-const SHAPE: Shape = Shape { nodes: 5, partitions: 8, zones: 0, settings: "", step: Duration::from_millis(5) };
+const SHAPE: Shape = Shape { nodes: 5, partitions: 8, step: Duration::from_millis(5), ..Shape::THREE };
 
 /// The nodes have noticed a failure after this time, and have told each other.
 const NOTICED_AFTER: Duration = Duration::from_secs(8);

@@ -22,6 +22,8 @@
 //! | Redis clients under random faults | `redis` |
 //! | the cluster has 30 nodes instead of 3 | `growth` |
 //! | nodes and links fail, and the nodes judge their health | `health` |
+//! | all replicas of a partition change while a consumer follows its feed | `feed` |
+//! | a month of failures passes without an operator | `month` |
 //!
 //! **What it rests on.** One thread runs a simulation. Nodes and clients take time from the runtime, whose clock is the
 //! simulation's, reach each other through `quorate_rpc::net::Network`, and commit in place. What threads of the system
@@ -46,8 +48,10 @@ mod cancellation;
 mod cluster;
 mod deadline;
 mod direct;
+mod feed;
 mod growth;
 mod health;
+mod month;
 mod network;
 mod partition;
 mod redis;

@@ -10,7 +10,7 @@
 //!   ([`Rebalancer::next`](quorate_protocol::membership::rebalance::Rebalancer::next)) to the [`register`], after
 //!   any step of [`healing`]. A leaving member proposes its last step itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -86,13 +86,15 @@ pub enum Stage {
 
 /// Proposes the layouts that are due, as long as the node runs.
 pub async fn run(node: &Node<impl Env>) {
-    let (mut began, mut rest, mut glance) = (node.now(), Rest { heal_at: node.now(), moves: None }, Glance::default());
+    let (mut began, mut glance) = (node.now(), Glance::default());
+    let mut rest = Rest { heal_at: node.now(), moves: None, epochs: VecDeque::new() };
     let mut absences = healing::StoredAbsences::recall(node);
     for round in 1..=u64::MAX {
         node.count_trust();
         node.env.sleep_until(began.after(node.settings.timing.step_every)).await;
         began = node.now();
         absences.count(node);
+        rest.note_epoch(began, node.epoch());
         if node.serves().is_err() {
             continue;
         }
@@ -123,6 +125,28 @@ struct Rest {
     heal_at: Tick,
     /// A ring epoch in which all groups are at rest where they belong.
     moves: Option<RingEpoch>,
+    /// The ring epoch of [`FEED_REST_MICROS`] ago and the later ones, each with the time since this node has it.
+    epochs: VecDeque<(Tick, RingEpoch)>,
+}
+
+/// How long a group with a feed rests between two moves. Meanwhile its replicas sync, and the consumers that are up to
+/// date get their positions at the new replicas.
+const FEED_REST_MICROS: u64 = 10_000_000;
+
+impl Rest {
+    fn note_epoch(&mut self, now: Tick, epoch: RingEpoch) {
+        if self.epochs.back().is_none_or(|(_, last)| *last != epoch) {
+            self.epochs.push_back((now, epoch));
+        }
+        while self.epochs.get(1).is_some_and(|(at, _)| now.since(*at) >= FEED_REST_MICROS) {
+            self.epochs.pop_front();
+        }
+    }
+
+    /// Whether a group must not begin to move yet, for the sake of its feed.
+    fn holds_back(&self, layout: &Layout, group: Group) -> bool {
+        layout.has_feed_in(group) && self.epochs.front().is_some_and(|(_, epoch)| layout.of(group).since > *epoch)
+    }
 }
 
 /// The layout after all rebalancing steps that are due, if this node is the one to propose them.
@@ -146,7 +170,7 @@ async fn next_step(node: &Node<impl Env>, round: u64, rest: &mut Rest) -> Option
             &layout,
             aim,
             |group| layout.is_used(group),
-            (is_up, may_take),
+            (is_up, |group, member| may_take(member) && !rest.holds_back(&layout, group)),
             |buckets| limits.get(&buckets).copied().unwrap_or(MOVING_MAX),
             node.options(),
         )

@@ -210,18 +210,18 @@ impl Rebalancer {
         is_up: impl Fn(NodeId) -> bool,
         options: Options,
     ) -> Option<Layout> {
-        self.next_among(layout, aim, is_used, (is_up, |_| true), |_| MOVING_MAX, options)
+        self.next_among(layout, aim, is_used, (is_up, |_, _| true), |_| MOVING_MAX, options)
     }
 
     /// Returns the next layout of the rebalancing, in which only the nodes for which `may_take` holds become new
-    /// replicas. `moving_max` says how many groups of some buckets may move at a time.
+    /// replicas of a group. `moving_max` says how many groups of some buckets may move at a time.
     #[must_use]
     pub fn next_among<'a>(
         &self,
         layout: &Layout,
         aim: impl Fn(Group) -> Option<&'a PreferenceList>,
         is_used: impl Fn(Group) -> bool,
-        (is_up, may_take): (impl Fn(NodeId) -> bool, impl Fn(NodeId) -> bool),
+        (is_up, may_take): (impl Fn(NodeId) -> bool, impl Fn(Group, NodeId) -> bool),
         moving_max: impl Fn(Buckets) -> usize,
         options: Options,
     ) -> Option<Layout> {
@@ -266,20 +266,20 @@ impl Rebalancer {
                     has_changed |= has_left && next.left(group, *node);
                 }
                 let moving = moving.entry(group.buckets).or_default();
-                let can_take = |to: &&PreferenceList| {
+                let can_take = |to: &PreferenceList| {
                     let mut newcomers = to.iter().filter(|node| !placed.homes.contains(*node));
                     let can_answer = |node| is_up(node) && !placed.refilling.contains(&node);
-                    newcomers.all(|node| is_up(node) && may_take(node))
+                    newcomers.all(|node| is_up(node) && may_take(group, node))
                         && Needed::majority(to).is_met(to, can_answer)
-                        && (placed.homes == **to
+                        && (placed.homes == *to
                             || has_local_majorities(group, &placed.homes.joined(to), can_answer, options))
                 };
-                let to = aim(group).filter(can_take);
+                let to = aim(group).map(|aim| layout.step_toward(group, aim, is_up)).filter(can_take);
                 let moves_in_steps = group != Group::OF_LAYOUT || !options.has(Defect::RegisterMovedAtOnce);
                 let begin = if moves_in_steps { Layout::begin } else { Layout::place };
                 if !layout.is_paused()
                     && *moving < moving_max(group.buckets)
-                    && to.is_some_and(|to| begin(next, group, to))
+                    && to.is_some_and(|to| begin(next, group, &to))
                 {
                     *moving += usize::from(!lacks_sources(placed));
                     has_changed = true;

@@ -2,9 +2,10 @@
 
 use std::ops::RangeInclusive;
 
+use quorate_ring::{NodeId, PartitionId, PreferenceList};
 use serde::{Deserialize, Serialize};
 
-use super::{BucketRefusal, Layout, LayoutRefusal, digest};
+use super::{BucketRefusal, Group, Layout, LayoutRefusal, digest};
 use crate::{BucketId, BucketName};
 
 /// The change feed of a bucket.
@@ -43,6 +44,29 @@ impl Layout {
     /// Returns the feeds that are on or once were on, each with its keyspace.
     pub fn feeds(&self) -> impl Iterator<Item = (BucketId, Feed)> {
         self.feeds.iter().filter_map(|(bucket, feed)| Some((self.keyspace(*bucket)?, *feed)))
+    }
+
+    /// Whether some bucket of a group has a feed.
+    pub fn has_feed_in(&self, group: Group) -> bool {
+        let mut fed = self.feeds.iter().filter(|(_, feed)| feed.keep_ms > 0).filter_map(|(id, _)| self.buckets.get(id));
+        fed.any(|bucket| self.group(bucket, PartitionId(0)).buckets == group.buckets)
+    }
+
+    /// Returns the replicas to which a group moves next, on its way to `aim`. A consumer gets its positions at the new
+    /// replicas from one that it knows. So a group with a feed keeps one of its replicas for a step, if it would lose
+    /// all. That needs two copies or more, and no regions.
+    pub(crate) fn step_toward(
+        &self,
+        group: Group,
+        aim: &PreferenceList,
+        is_up: impl Fn(NodeId) -> bool,
+    ) -> PreferenceList {
+        let placed = self.of(group);
+        let loses_all = !aim.iter().any(|node| placed.homes.contains(node));
+        let keeps_one = loses_all && aim.len() > 1 && aim.regions().next().is_none() && self.has_feed_in(group);
+        let kept = placed.homes.iter().find(|node| keeps_one && is_up(*node) && placed.is_intact(*node));
+        let step = kept.map(|kept| Vec::from_iter(aim.iter().take(aim.len() - 1).chain([kept])));
+        step.and_then(|nodes| PreferenceList::new(nodes).ok()).unwrap_or_else(|| aim.clone())
     }
 
     pub(super) fn with_feed(&self, FeedChange { bucket, keep_ms, nonce }: &FeedChange) -> Result<Self, LayoutRefusal> {

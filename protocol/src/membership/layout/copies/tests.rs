@@ -4,8 +4,8 @@ use quorate_ring::{Member, NodeId, Partitions, RingEpoch, RingSpec, Weight};
 
 use super::*;
 use crate::ProtocolVersion;
-use crate::membership::layout::healing::tests::moved;
-use crate::membership::layout::{Health, LayoutChange, MemberChange, MemberRefusal};
+use crate::membership::layout::healing::tests::{moved, moving};
+use crate::membership::layout::{FeedChange, Health, LayoutChange, MemberChange, MemberRefusal};
 use crate::replica::record::WriteMode;
 
 fn bucket(name: &str, replicas: u8) -> BucketProperties {
@@ -96,6 +96,24 @@ fn the_layout_and_five_copies_survive_each_zone_when_founded_and_after_an_upgrad
         assert_eq!(founded.founded_at(ProtocolVersion::V21), old);
         assert_eq!(founded.for_client_of(ProtocolVersion::V21).ring(), old.ring());
     }
+}
+
+#[test]
+fn no_move_of_a_bucket_with_a_feed_replaces_all_replicas() {
+    let replaces_all = |keep_ms| {
+        let members = (1..=3).map(|node| Member::new(NodeId(node))).collect();
+        let spec = RingSpec::new(RingEpoch(1), Partitions::new(64).expect("a power of two"), members);
+        let three =
+            Layout::found(spec, [], [bucket("default", 3)]).expect("a ring").founded_at(ProtocolVersion::NEWEST);
+        let feed = LayoutChange::Feed(FeedChange { bucket: BucketName::default_bucket(), keep_ms, nonce: 1 });
+        let nine = (4..=9).fold(three.changed(&feed).expect("the bucket exists"), |layout, node| joined(&layout, node));
+        let steps = Vec::from_iter(moving(nine, &[]));
+        let (last, ring) = steps.last().map(|it| (it, it.placement().expect("a ring"))).expect("the first at least");
+        assert_eq!(last.misplaced(|group| last.aim(group, &ring)).count(), 0);
+        let mut all = steps.iter().flat_map(Layout::iter).filter(|(group, _)| *group != Group::OF_LAYOUT);
+        all.any(|(_, placed)| placed.homes.len() == 6)
+    };
+    assert_eq!([0, 60_000].map(replaces_all), [true, false]);
 }
 
 #[test]

@@ -50,7 +50,7 @@ pub(crate) fn moved(layout: Layout, down: &[u64]) -> Layout {
 }
 
 /// Each layout on the way to [`moved`], beginning with `layout`.
-fn moving(layout: Layout, down: &[u64]) -> impl Iterator<Item = Layout> {
+pub(crate) fn moving(layout: Layout, down: &[u64]) -> impl Iterator<Item = Layout> {
     let (ring, options) = (layout.placement().expect("a ring"), Options::default());
     let up = Vec::from_iter(layout.members().keys().copied().filter(|node| !down.contains(&node.0)));
     std::iter::successors(Some(layout), move |layout| {
