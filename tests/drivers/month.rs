@@ -183,8 +183,9 @@ impl Month {
                 self.start(&nodes[..1]).await;
             }
             Incident::TwoDeaths => {
-                // Each zone keeps two nodes.
-                for _ in 0..2 {
+                // Each zone keeps two nodes, and healing keeps its majority even if one more node fails.
+                let fewest = self.cluster.nodes().count() / 2 + 2;
+                for _ in 0..(self.live.len() - fewest).min(2) {
                     let has_spare =
                         |node: &&NodeId| self.live.iter().filter(|it| zone(**it) == zone(**node)).count() > 2;
                     let victim = nodes.iter().filter(|node| self.live.contains(node)).find(has_spare).copied();
@@ -223,7 +224,8 @@ impl Month {
             2 * old.iter().filter(|node| is_live(*node)).count() > old.len() - usize::from(old.len() == 2)
         };
         let is_healed = |group: Group, placed: &Placed| {
-            let survives = placed.homes.len() % 2 == 0 || placed.homes.len() == 1 || ring.survives_zone(&placed.homes);
+            let survives =
+                placed.homes.len().is_multiple_of(2) || placed.homes.len() == 1 || ring.survives_zone(&placed.homes);
             placed.rests_without(|former| !is_live(former))
                 && layout.aim(group, &ring) == Some(&placed.homes)
                 && survives

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
+use quorate_client::ConnectError;
+use quorate_config::Address;
 use quorate_rpc::hello::waiting::{Answer, Request, Waiting};
 use quorate_rpc::hello::{HelloError, HelloRefusal};
 use quorate_rpc::net::Network;
@@ -57,6 +59,9 @@ enum InitError {
 /// # Errors
 /// Exit 2 if there is a cluster, 6 if some node does not answer or serve, 7 if the answer is lost, 10 if denied.
 pub(crate) async fn run(command: &InitCommand, globals: &Globals) -> Result<Exit, CliError> {
+    if let Some(text) = globals.cluster.iter().find(|seed| seed.parse::<Address>().is_err()) {
+        return Err(ConnectError::InvalidSeed { text: text.clone() }.into());
+    }
     let (network, key) = (network(globals)?, command.secret.key()?);
     let until = Instant::now() + globals.timeout.unwrap_or(WAIT);
     let mut said = String::new();

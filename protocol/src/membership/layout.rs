@@ -465,7 +465,7 @@ impl Layout {
             return Some(ring.regional_table(&copies)?.preference_list(group.partition));
         }
         let copies = match self.replicas(group) {
-            0 => copies::of_layout(ring)?,
+            0 => copies::of_layout(ring, self.most_replicas())?,
             replicas => replicas,
         };
         Some(ring.table(copies)?.preference_list(group.partition))

@@ -84,7 +84,8 @@ impl World {
         let is_out = |it: &&Node| it.has_lost || is_new(it) || is_refilling(it) || layout.is_given_up(it.id);
         let counts = |it: &&Node| layout.members().contains_key(&it.id) || self.empty.contains_key(&it.id);
         let members = self.nodes.values().map(Box::as_ref).filter(counts);
-        let out = members.filter(is_out).count();
+        // A lost disk that has turned up is lost again soon.
+        let out = members.filter(|it| is_out(it) || self.empty.contains_key(&it.id)).count();
         !self.empty.contains_key(&node) && out < usize::from(self.options.replicas / 2)
     }
 

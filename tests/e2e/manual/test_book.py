@@ -65,7 +65,12 @@ ELSEWHERE = {
 # What is typed in place of the text of a page, mostly to take less time.
 INSTEAD = {
     # Here and in types.md a request at `one` follows a write, sooner than a reader could type it.
-    "README.md": {"--faults partition": "--faults partition --seconds 6", "put user:kim": "put --level all user:kim"},
+    "README.md": {
+        "--faults partition": "--faults partition --seconds 6",
+        "put user:kim": "put --level all user:kim",
+        # The other two machines are missing. `test_package.py` types this line with all three.
+        "--certificate tls/admin.pem": "--certificate tls/admin.pem --timeout 1s  # exit code 6",
+    },
     "bug-catalogue.md": {
         "docs/internals/bug-catalogue.md --trials 2 --seeds 2000": (
             "c.md --trials 1 --seeds 1  # exit code 9: it misses bugs"

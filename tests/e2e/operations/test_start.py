@@ -49,6 +49,7 @@ def test_a_cluster_is_founded_once_all_its_nodes_answer_and_others_join_it(tmp_p
         nodes.start(1, "--auto", "--set", "node.id=shop-1")
         nodes.start(2, "--auto")
         waits_because(nodes, 1, "n3 does not answer")
+        assert "is no address" in nodes.run("init", "--cluster", nodes.host(1), code=2)
         assert "n3 does not answer" in nodes.run("init", node=1, timeout="1s", code=6)
         nodes.stop(2)
         nodes.start(2, "--auto")

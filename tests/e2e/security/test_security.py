@@ -427,7 +427,7 @@ def test_a_user_holds_the_keys_that_it_may_write(own):
     own.kill(3)
     for key in range(30):
         assert put(f"single/more{key}", user="max").status_code == 429
-    own.run("user", "remove", "max")
+    assert "not confirmed by n3" in own.run("user", "remove", "max", code=6)
     eventually(lambda: held() == [("kim", 602, 600 * 9 + 9 + 2)])
     assert own.http("DELETE", "/v1/kv/own/a", "kim").ok
     eventually(lambda: put("default/k:b").ok)

@@ -83,9 +83,13 @@ fn describe(layout: &Layout, node: NodeId, outlook: &Outlook) -> (&'static str, 
         Outlook::Waits(obstacle) => {
             ("waits", format!("the copies of {node} are not replaced: {}", why(node, obstacle)))
         }
-        Outlook::Draining => {
-            ("copying", format!("{node} has been down for too long, so the other nodes copy its keys"))
-        }
+        Outlook::Draining => (
+            "copying",
+            format!(
+                "{node} has been down for too long, so the other nodes copy its keys. Keys that have lost their \
+                 majority cannot be copied until you start one of their nodes"
+            ),
+        ),
         Outlook::Replaced => {
             ("replaced", format!("the other nodes have taken over from {node}. {}", still_needed(layout, node)))
         }
@@ -118,6 +122,7 @@ fn why(node: NodeId, obstacle: &Obstacle) -> String {
             ByteSize(*room_bytes)
         ),
         Obstacle::NoReport(taker) => format!("{taker} would take some, and does not say how much disk space it has"),
+        Obstacle::NoMajority => "too few members are up to agree on that. Start the nodes that are down".to_owned(),
     }
 }
 

@@ -218,7 +218,10 @@ pub enum MemberRefusal {
         address: String,
     },
     /// Too few nodes would stay for a bucket's copies.
-    #[error("{stay} nodes would stay, and a bucket keeps {replicas} copies of each key: add a node first")]
+    #[error(
+        "{stay} nodes would stay, and a bucket keeps {replicas} copies of each key: add a node first, or keep fewer \
+         with `quorate bucket set NAME --replicas N`"
+    )]
     TooFew {
         /// How many nodes would stay.
         stay: usize,
@@ -485,10 +488,11 @@ impl Layout {
     /// Takes back the copies that buckets have made for new members, as far as these members do not stay. A bucket
     /// never keeps fewer copies than the members from before could hold.
     fn shrink_after_joins(&mut self, before: &Self) {
-        let were_there = before
-            .members
-            .iter()
-            .filter(|(node, site)| site.membership == Membership::Stays && !before.is_joining(**node));
+        // Before the change, no bucket kept more copies than these members.
+        let held = |(node, site): &(&NodeId, &Site)| {
+            site.membership == Membership::Stays || before.is_drained_by_healing(**node)
+        };
+        let were_there = before.members_before.as_ref().unwrap_or(&before.members).iter().filter(held);
         self.shrink(u8::try_from(were_there.count()).unwrap_or(u8::MAX).max(self.staying()));
     }
 
@@ -502,7 +506,7 @@ impl Layout {
         self
     }
 
-    fn most_replicas(&self) -> u8 {
+    pub(super) fn most_replicas(&self) -> u8 {
         self.buckets.values().map(|bucket| bucket.replicas).max().unwrap_or(0)
     }
 

@@ -18,15 +18,15 @@ use crate::{BucketId, BucketName, BucketProperties};
 /// The copies that a bucket wants unless somebody names a number: the fewest that serve `quorum` with one node down.
 pub const COPIES_DEFAULT: u8 = 3;
 
-/// Returns how many copies the layout itself has on a ring.
-pub(super) fn of_layout(ring: &Ring) -> Option<u8> {
+/// Returns how many copies the layout itself has on a ring, if no bucket keeps more than `most`.
+pub(super) fn of_layout(ring: &Ring, most: u8) -> Option<u8> {
     let survives = |table: &PlacementTable| ring.survives_zone(table.preference_list(Group::OF_LAYOUT.partition));
     let [three_survive, five_survive] = [3, 5].map(|copies| ring.table(copies).is_some_and(survives));
     Some(match ring.members().len() {
         0..=2 => ring.tables().last()?.replicas(),
         3 | 4 => 3,
-        // As in zones of three nodes, one and one.
-        _ if ring.spec().headroom.is_even() && three_survive && !five_survive => 3,
+        // As in zones of three nodes, one and one. A bucket with more copies must survive any two nodes instead.
+        _ if ring.spec().headroom.is_even() && most <= 3 && three_survive && !five_survive => 3,
         _ => 5,
     })
 }

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     COPIES_DEFAULT, Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Membership, RegionRefusal, Site,
 };
-use crate::{BucketProperties, Defect, Options, ProtocolVersion};
+use crate::{BucketProperties, Defect, Level, Options, ProtocolVersion};
 
 /// The `heal_after` of a new cluster. A machine reboots sooner.
 const DEFAULT_MILLIS: u64 = 30 * 60 * 1_000;
@@ -137,15 +137,18 @@ pub enum Obstacle {
     },
     /// This member would take copies, and has not reported its disk space.
     NoReport(NodeId),
+    /// Too few members are up to agree: no majority of the active ones, or of those that keep the layout.
+    NoMajority,
 }
 
 impl Obstacle {
     /// The names of the obstacles in metrics.
-    pub const NAMES: [&str; 7] = ["off", "paused", "too_few_nodes", "region", "zone", "no_room", "no_report"];
+    pub const NAMES: [&str; 8] =
+        ["off", "paused", "too_few_nodes", "region", "zone", "no_room", "no_report", "no_majority"];
 
     /// Returns the obstacle's name in metrics.
     pub fn name(&self) -> &'static str {
-        let [off, paused, too_few_nodes, region, zone, no_room, no_report] = Self::NAMES;
+        let [off, paused, too_few_nodes, region, zone, no_room, no_report, no_majority] = Self::NAMES;
         match self {
             Self::Off => off,
             Self::Paused => paused,
@@ -154,6 +157,7 @@ impl Obstacle {
             Self::Zone(_) => zone,
             Self::NoRoom { .. } => no_room,
             Self::NoReport(_) => no_report,
+            Self::NoMajority => no_majority,
         }
     }
 }
@@ -238,9 +242,16 @@ impl Layout {
         let down = active.iter().copied().filter(|node| agreed(*node, false).is_some()).filter(matters);
         let down = BTreeSet::from_iter(down);
         let are_many = down.len() > (active.len() / 10).max(1) && !options.has(Defect::ManyDownDrained);
+        let reports = Vec::from_iter(active.iter().filter_map(|member| views.get(member)));
+        let are_too_few_to_miss = |node: NodeId| {
+            let misses = |view: &&View| view.contacts.get(&node).is_some_and(|contact| !contact.is_up);
+            (1..majority).contains(&reports.len()) && reports.iter().all(misses)
+        };
         let outlook = |node: NodeId| {
             if self.has_membership(node, Membership::Stays) {
-                let down_micros = agreed(node, false)?;
+                let Some(down_micros) = agreed(node, false) else {
+                    return are_too_few_to_miss(node).then_some(Outlook::Waits(Obstacle::NoMajority));
+                };
                 let Some(after) = self.heal_after_micros() else { return Some(Outlook::Waits(Obstacle::Off)) };
                 let after = if are_many { after.saturating_mul(MANY_DOWN_TIMES) } else { after };
                 let obstacle = self.obstacle(node, &down, views);
@@ -276,6 +287,10 @@ impl Layout {
         };
         if self.is_paused {
             return Some(Obstacle::Paused);
+        }
+        let are_up = |one, other| !down.contains(&one) && !down.contains(&other);
+        if !self.is_served(Group::OF_LAYOUT, Level::Linearizable.into(), are_up) {
+            return Some(Obstacle::NoMajority);
         }
         drained.zone_lost_with(node, down).map(Obstacle::Zone).or_else(|| drained.lack_of_room(down, views))
     }

@@ -68,6 +68,15 @@ fn a_join_that_is_taken_back_takes_its_copies_along_and_a_removal_does_not() {
 }
 
 #[test]
+fn a_join_that_is_taken_back_takes_no_copy_that_the_bucket_had_before() {
+    let leave = |node| LayoutChange::Member(MemberChange::Leave { node: NodeId(node) });
+    let three = moved(joined(&joined(&alone(3), 2), 3), &[]);
+    let swapping = joined(&three, 4).changed(&leave(1)).expect("three nodes stay");
+    assert_eq!(swapping.changed(&leave(4)), Err(MemberRefusal::TooFew { stay: 2, replicas: 3 }.into()));
+    assert_eq!(copies(&swapping.changed(&LayoutChange::Abort).expect("n1 stays again"), "default"), 3);
+}
+
+#[test]
 fn the_copies_of_an_earlier_release_stay_and_are_unconfirmed_until_they_are_named() {
     let old = joined(&joined(&alone(3).founded_at(ProtocolVersion::V21), 2), 3);
     assert_eq!((old.unconfirmed_copies().count(), old.changed(&want("default", 3))), (0, Ok(old.clone())));
@@ -96,6 +105,17 @@ fn the_layout_and_five_copies_survive_each_zone_when_founded_and_after_an_upgrad
         assert_eq!(founded.founded_at(ProtocolVersion::V21), old);
         assert_eq!(founded.for_client_of(ProtocolVersion::V21).ring(), old.ring());
     }
+}
+
+#[test]
+fn the_layout_survives_two_nodes_if_a_bucket_does() {
+    let member = |(zone, id): (char, u64)| Member::in_zone(NodeId(id), zone.to_string().parse().expect("a name"));
+    let spec = RingSpec::new(RingEpoch(1), Partitions::default(), "aaabc".chars().zip(1..).map(member).collect());
+    let own_copies = |replicas| {
+        let first = Layout::found(spec.clone(), [], [bucket("default", replicas)]).expect("a ring");
+        first.founded_at(ProtocolVersion::NEWEST).of(Group::OF_LAYOUT).homes.len()
+    };
+    assert_eq!([3, 5].map(own_copies), [3, 5]);
 }
 
 #[test]

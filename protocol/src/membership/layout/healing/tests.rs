@@ -112,6 +112,9 @@ fn each_obstacle_is_named() {
         other => panic!("{other:?}"),
     };
     assert_eq!(obstacle(&cluster(3), &[1]), Some(Obstacle::TooFewNodes));
+    assert_eq!(obstacle(&cluster(8), &[1, 2, 3, 4]), Some(Obstacle::NoMajority));
+    let keepers = Vec::from_iter(cluster(12).of(Group::OF_LAYOUT).homes.iter().take(3).map(|node| node.0));
+    assert_eq!(obstacle(&cluster(12), &[&[1], &keepers[..]].concat()), Some(Obstacle::NoMajority));
     let a = Some(Obstacle::Zone("a".parse().expect("a name")));
     assert_eq!(obstacle(&in_zones(&["a", "a", "b", "b", "c", "c"]), &[1, 2]), a);
     assert_eq!(obstacle(&in_zones(&["a", "a", "a", "b", "b", "c", "c"]), &[1, 2]), None);
