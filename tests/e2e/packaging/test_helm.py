@@ -254,6 +254,8 @@ def test_helm_and_the_api_server_accept_the_chart_and_a_node_its_configuration(v
         ("--set config.trace.sample=1", "sample = 1.0 "),
         ("--set config.coordination.background_repair_chance=0.25", "background_repair_chance = 0.25 "),
         ("--set-string config.hints.per_peer_max=5000000", "per_peer_max = 5000000 "),
+        # A number that nobody has named is shown as a comment, and grows with the nodes.
+        ("--set nodes=1", "#replicas = 1 "),
         ("--set config.cluster.id=1.5", 'id = "1.5"'),
         ("--set config.redis.buckets=2024", 'buckets = ["2024"]'),
         ("--set 'config.redis.buckets={a,b}'", 'buckets = ["a", "b"]'),

@@ -53,10 +53,6 @@ the ConfigMap of a new release. Such a release keeps the level, or it would be a
 {{- if not (or (dig "node" "memory" "" $config) (($.Values.resources).limits).memory) -}}
 {{- $_ := set $ours.node "memory" "1536 MiB" -}}
 {{- end -}}
-{{- /* A node that lists itself alone founds a cluster only if that is said. */ -}}
-{{- if eq (int $.Values.nodes) 1 -}}
-{{- $_ := set $ours.cluster "replicas" 1 -}}
-{{- end -}}
 {{- if $.Values.tls.enabled -}}
 {{- $_ := set $ours "tls" (dict "directory" "/etc/quorate/tls") -}}
 {{- end -}}
