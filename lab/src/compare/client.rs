@@ -16,6 +16,7 @@ use quorate_client::{Bucket, Context, Error, Expect, Read, Session, Written};
 use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{Access, BucketId, Context as Seen, Level};
 
+use super::covers::attempts;
 use super::error::CompareError;
 use super::note::Note;
 use super::trial::Actor;
@@ -132,10 +133,14 @@ impl Worker {
         };
         // A linearizable write replaces all writes that are ordered before it, so the write's context does not matter.
         let context = context.filter(|_| self.level.write != Level::Linearizable);
+        let open = |context| self.contexts.open(&self.keys[key], context);
+        let seen = context.and_then(open);
+        let retried = written.filter(|it| it.sendings() > 1).and_then(|it| open(it.context()));
+        let earlier = retried.zip(seen.as_ref()).map(|(answer, read)| attempts(&answer, read)).unwrap_or_default();
         self.notes.push(Note {
             update: !matches!(how, Put::Blind),
-            dots: written.and_then(Written::dot).map(|dot| (value.clone(), dot)).into_iter().collect(),
-            seen: context.and_then(|context| self.contexts.open(&self.keys[key], context)),
+            dots: written.and_then(Written::dot).into_iter().chain(earlier).map(|dot| (value.clone(), dot)).collect(),
+            seen,
             sendings: written.map_or(0, Written::sendings),
             ..self.note(span, Action::Write { value, shown }, Answer::of(&answer))
         });

@@ -6,11 +6,18 @@
 //!
 //! A retried put may have become two versions. Its value counts as replaced once all its versions that anybody saw are
 //! replaced. A history cannot say that only some versions are replaced, so nothing is recorded for a put that replaced
-//! only some.
+//! only some. A blind put may replace an attempt that nobody has read, so all [`attempts`] count as versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::{Context, Dot};
+
+/// Returns the dots of all attempts of a put with a context. The context of the put's answer has them, beside what the
+/// put has `read`.
+pub(super) fn attempts(answer: &Context, read: &Context) -> Vec<Dot> {
+    let dots = answer.spans().flat_map(|(first, last)| (first.n..=last).map(move |n| Dot { n, ..first }));
+    dots.filter(|dot| !read.covers(*dot)).collect()
+}
 
 /// The known versions and contexts of the puts of one key.
 #[derive(Debug, Default)]
@@ -92,6 +99,23 @@ mod tests {
         assert_eq!(covers("c"), ["b"], "a was replaced by b");
         assert_eq!(covers("late"), ["c", "other"]);
         assert_eq!(versions.covers("unknown"), None);
+    }
+
+    /// The retry found its first attempt replaced, wrote nothing, and answered with a dot of its own. The history said
+    /// that the blind put had not replaced the value, so the next read seemed to miss an acknowledged write.
+    #[test]
+    fn a_blind_put_may_have_replaced_an_attempt_that_nobody_has_read() {
+        let [old, first, retry, blind] = [dot(1, 1), dot(1, 2), dot(1, 3), dot(2, 1)];
+        let (read, answer) = (seen(&[old]), seen(&[old, first, retry]));
+        assert_eq!(attempts(&answer, &read), [first, retry]);
+        for (context, covered) in [(seen(&[old, first, blind]), None), (seen(&[old, blind]), Some(vec!["old"]))] {
+            let mut versions = Versions::default();
+            versions.is("old", old);
+            attempts(&answer, &read).into_iter().for_each(|dot| versions.is("update", dot));
+            versions.had_seen("update", &read);
+            versions.had_seen("blind", &context);
+            assert_eq!(versions.covers("blind"), covered);
+        }
     }
 
     #[test]

@@ -80,7 +80,11 @@ pub(super) fn history(
     let mut versions: Vec<Versions<'_>> = keys.iter().map(|_| Versions::default()).collect();
     for note in &notes {
         note.dots.iter().for_each(|(value, dot)| versions[note.key].is(value, *dot));
-        if let (Action::Write { value, .. }, Some(seen)) = (&note.action, &note.seen) {
+        // The answer to a forgotten retry may lack an attempt, which a blind put at that time may have replaced.
+        let overlaps = |it: &Note| it.key == note.key && it.called < note.returned && note.called < it.returned;
+        if let (Action::Write { value, shown }, Some(seen)) = (&note.action, &note.seen)
+            && (shown.is_some() || !header.forgotten_retries.iter().any(|at| overlaps(&notes[*at])))
+        {
             versions[note.key].had_seen(value, seen);
         }
     }
