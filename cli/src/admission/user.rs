@@ -29,7 +29,7 @@ const PASSWORD_BYTES_MIN: usize = 8;
 ///
 /// When the command returns, the change is in force on all nodes that are up, also for connections that are open.
 /// A change that takes away a login or a right waits for every member. If one does not confirm it, the change stays
-/// made, and the command ends with 6.
+/// made, and the command ends with 6. Repeat `remove` or `revoke` until it ends with 0.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UserCommand {
     #[command(subcommand)]
@@ -155,11 +155,19 @@ pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<Exit,
         Action::Revoke { name, .. } => {
             end((&client, &before), &name, |at_s| AccessChange::Revoke(name.clone(), at_s), globals.output).await
         }
+        Action::Remove { name, .. } if was_removed(&before, &name) => {
+            withdrawal::confirmed((&client, &before), &name, async { Ok(before.clone()) }).await?;
+            print(&client, &before, None, globals.output)
+        }
         Action::Remove { name, .. } => {
             end((&client, &before), &name, |at_s| AccessChange::RemoveUser(name.clone(), at_s), globals.output).await
         }
     }?;
     Ok(Exit::Ok)
+}
+
+fn was_removed(layout: &Layout, name: &UserName) -> bool {
+    layout.access().revoked.contains_key(name) && !layout.access().users.contains_key(name)
 }
 
 pub(super) fn find(layout: &Layout, name: &UserName) -> Result<User, AccessRefusal> {

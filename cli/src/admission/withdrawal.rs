@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::CliError;
 use crate::error::exit::Exit;
-use crate::membership::layout;
+use crate::membership::layout::{self, LayoutError};
 use crate::output::json;
 
 /// How long the command waits for the members. A member that runs learns of a change by itself within this time.
@@ -58,10 +58,22 @@ pub(super) async fn make(
     name: &UserName,
     wanted: impl Fn(&Layout) -> Result<LayoutChange, LayoutRefusal>,
 ) -> Result<Arc<Layout>, CliError> {
+    confirmed((client, before), name, layout::change(client, None, wanted)).await
+}
+
+/// Awaits `change`, which returns a layout that has the withdrawal, and then waits for all members.
+///
+/// # Errors
+/// Those of `change`. Exit 6 if a member has not confirmed the layout.
+pub(super) async fn confirmed(
+    (client, before): (&Client, &Layout),
+    name: &UserName,
+    change: impl Future<Output = Result<Arc<Layout>, LayoutError>>,
+) -> Result<Arc<Layout>, CliError> {
     // The change may end this command's own login, so ask first.
     let periods = join_all(awaited(before).map(async |node| Some((node, trust_period(client, node).await?)))).await;
     let (admitting, periods): (BTreeSet<_>, Vec<_>) = periods.into_iter().flatten().unzip();
-    let after = layout::change(client, None, wanted).await?;
+    let after = change.await?;
     let (made_at, deadline) = (client.now(), Instant::now() + CONFIRM_WITHIN);
     let if_silent =
         async |node| (!confirms(client, node, &after, admitting.contains(&node), deadline).await).then_some(node);

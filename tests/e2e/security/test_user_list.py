@@ -80,8 +80,11 @@ def test_a_withdrawal_fails_while_a_member_has_not_confirmed_it(office):
     until = datetime.fromisoformat(re.search(r"by n1, which may admit kim as before until (\S+),", said)[1])
     assert began - 1 <= until.timestamp() - 3 * 3600 <= time.time() + 2
     assert [office.read(node=node).status_code for node in (1, 2, 3)] == [200, 401, 401]
+    assert "is not confirmed by n1," in office.run("user", "remove", "kim", code=6)
     office.cut_off_n1(False)
     eventually(lambda: office.read().status_code == 401)
+    office.run("user", "remove", "kim")
+    assert "no user is called kym" in office.run("user", "remove", "kym", code=2)
 
 
 def test_an_administrator_can_end_its_own_login(office):
