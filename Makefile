@@ -102,7 +102,7 @@ test-long: binary model ## run what takes hours: all models, SEEDS of each workl
 	$(LONG_TEST) --test movement -- --ignored sixty_clusters </dev/null
 	$(LONG_TEST) --lib -- --ignored many_clears </dev/null
 	REDIS_SEEDS=1000..3000 $(LONG_TEST) --test drivers redis:: </dev/null
-	MONTH_SEEDS=1..23 HEALTH_SEEDS=500 $(LONG_TEST) --test drivers -- --include-ignored month:: health:: </dev/null
+	MONTH_SEEDS=1..501 HEALTH_SEEDS=500 $(LONG_TEST) --test drivers -- --include-ignored month:: health:: </dev/null
 	scripts/simulate-workloads "$(OPTIMISED)" $(SEEDS) "$(CARGO_TARGET_DIR)/failure" </dev/null
 	"$(OPTIMISED)" sim --catalogue "$(CARGO_TARGET_DIR)/bug-catalogue.md" --trials 2 --seeds 2000 </dev/null
 	KILLS=200 POWER_FAILURES=20 $(MAKE) --no-print-directory test-e2e ARGS='-k test_crashes'

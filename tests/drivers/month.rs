@@ -1,7 +1,7 @@
 //! A month without an operator, on 9 to 30 nodes in three zones.
 //!
-//! Each of thirty days has its writes and one [`Incident`]. The quiet hours between them are left out, and `heal_after`
-//! is seconds long. `MONTH_SEEDS=100..600` chooses other seeds.
+//! Every second day has its writes and one [`Incident`]. The quiet hours between them are left out, and `heal_after` is
+//! seconds long. `MONTH_SEEDS=100..600` chooses other seeds.
 //!
 //! **Checks**, after each incident.
 //! - Every partition that can have its copies has them, and the loss of no zone takes its majority.
@@ -22,9 +22,9 @@ use quorate_protocol::BucketName;
 use quorate_protocol::admission::quota::Quota;
 use quorate_protocol::admission::users::AccessChange;
 use quorate_protocol::membership::layout::{Group, Layout, LayoutChange, Membership, Placed};
+use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{RngExt, SeedableRng};
+use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Shape, Weather, run};
@@ -42,7 +42,7 @@ compare_every = "10s"
 /// The time within which the cluster must have done what is due.
 const WITHIN: Duration = Duration::from_secs(180);
 
-/// Each day brings this many keys that expire, into a bucket whose quota has room for those of two days.
+/// Each round of writes has this many keys that expire, in a bucket whose quota has room for those of two rounds.
 const SESSIONS: u64 = 16;
 const SESSION_BYTES: usize = 4_096;
 const SESSION_LASTS: Duration = Duration::from_secs(2);
@@ -238,7 +238,7 @@ impl Month {
         short.next().map_or(Ok(()), |(bucket, wanted)| Err(format!("{} lacks some of {wanted} copies", bucket.name)))
     }
 
-    /// The live nodes may hold the sessions of three days. A partition that has lost its majority keeps its last ones.
+    /// The live nodes may hold the sessions of three rounds. A partition without a majority keeps its last ones.
     async fn check_bytes(&self) -> Result<(), String> {
         let views = join_all(self.live.iter().map(|node| self.operator.view_of(*node))).await;
         let bytes: u64 = views.iter().flatten().flatten().flat_map(|view| view.held.values()).sum();
@@ -255,11 +255,10 @@ impl Month {
 
 async fn live_through(cluster: Cluster, seed: u64) {
     let mut month = Month::begin(cluster, seed).await;
-    let deaths = [(); 2].map(|()| month.random.random_range(1..=DAYS));
-    for day in 1..=DAYS {
-        let usual = [Incident::CrashLoop, Incident::LostZone, Incident::RollingRestart];
-        let usual = *usual.choose(&mut month.random).expect("there are three");
-        let incident = if deaths.contains(&day) { Incident::TwoDeaths } else { usual };
+    let usual = [Incident::CrashLoop, Incident::LostZone, Incident::RollingRestart].into_iter().cycle();
+    let mut incidents = Vec::from_iter([Incident::TwoDeaths; 2].into_iter().chain(usual).take(DAYS as usize / 2));
+    incidents.shuffle(&mut month.random);
+    for (day, incident) in (2..).step_by(2).zip(incidents) {
         month.write(&format!("day {day}")).await;
         month.suffer(incident, day).await;
         let read = month.settle().await;
@@ -270,13 +269,19 @@ async fn live_through(cluster: Cluster, seed: u64) {
     assert_eq!(month.settle().await, month.acknowledged.len(), "all keys are served");
 }
 
+/// Every fifth seed takes 9 to 30 nodes in turn. The others take 9 to 12: such clusters come closest to losing their
+/// majorities, and cost far less than the largest.
+fn nodes(seed: u64) -> u64 {
+    9 + if seed.is_multiple_of(5) { seed / 5 % 22 } else { seed % 4 }
+}
+
 #[test]
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn a_cluster_needs_nobody_for_a_month() {
     let seeds = std::env::var("MONTH_SEEDS").unwrap_or("0..1".to_owned());
     let [from, to] = <[&str; 2]>::from(seeds.split_once("..").expect("a range")).map(|it| it.parse().expect("a seed"));
     for seed in from..to {
-        let (nodes, step) = (9 + seed % 22, Duration::from_millis(20));
+        let (nodes, step) = (nodes(seed), Duration::from_millis(20));
         let shape = Shape { nodes, partitions: 8, zones: ZONES, settings: SETTINGS, step, lasts: DAYS * 4 * WITHIN };
         let harness = Some(Rc::new(Harness::default) as _);
         run(Weather::calm(seed), shape, harness, async move |cluster| live_through(cluster, seed).await);
