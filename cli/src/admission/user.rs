@@ -146,6 +146,13 @@ pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<Exit,
             before.changed(&LayoutChange::Access(AccessChange::Revoke(name.clone(), 0))).map_err(CliError::usage)?;
             return output::dry_run(&format!("this ends all tokens and certificates of {name}"), globals.output);
         }
+        Action::Remove { name, dry_run } if was_removed(&before, &name) => {
+            if dry_run {
+                return output::dry_run(&format!("{name} is removed already"), globals.output);
+            }
+            withdrawal::confirmed((&client, &before), &name, async { Ok(before.clone()) }).await?;
+            print(&client, &before, None, globals.output)
+        }
         Action::Remove { name, dry_run: true } => {
             before
                 .changed(&LayoutChange::Access(AccessChange::RemoveUser(name.clone(), 0)))
@@ -154,10 +161,6 @@ pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<Exit,
         }
         Action::Revoke { name, .. } => {
             end((&client, &before), &name, |at_s| AccessChange::Revoke(name.clone(), at_s), globals.output).await
-        }
-        Action::Remove { name, .. } if was_removed(&before, &name) => {
-            withdrawal::confirmed((&client, &before), &name, async { Ok(before.clone()) }).await?;
-            print(&client, &before, None, globals.output)
         }
         Action::Remove { name, .. } => {
             end((&client, &before), &name, |at_s| AccessChange::RemoveUser(name.clone(), at_s), globals.output).await

@@ -237,7 +237,7 @@ enum NotMade {
     SameNode { node: NodeId },
     #[error("nothing was changed: answer with y, or give --yes")]
     NotConfirmed,
-    #[error("nothing was changed: this cluster is called {cluster:?}")]
+    #[error("nothing was changed: this cluster is called {cluster:?}; type that name, or give it as --confirm")]
     OtherName { cluster: String },
     #[error("{node} keeps its keys: somebody has undone this change. Do not stop it; see `quorate node list`")]
     Undone { node: NodeId },

@@ -84,6 +84,7 @@ def test_a_withdrawal_fails_while_a_member_has_not_confirmed_it(office):
     office.cut_off_n1(False)
     eventually(lambda: office.read().status_code == 401)
     office.run("user", "remove", "kim")
+    assert "kim is removed already" in office.run("user", "remove", "kim", "--dry-run")
     assert "no user is called kym" in office.run("user", "remove", "kym", code=2)
 
 
