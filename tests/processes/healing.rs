@@ -1,9 +1,10 @@
 //! What operators see of a node that has missed writes.
 
+use quorate_client::Level;
 use quorate_lab::cluster::ClusterSpec;
 
-use crate::support::cluster::{N1, N3, TestCluster, spec};
-use crate::support::wait::{eventually, seen};
+use crate::support::cluster::{N1, N2, N3, TestCluster, spec};
+use crate::support::wait::{PATIENCE, eventually, seen};
 
 #[tokio::test]
 async fn status_and_metrics_follow_a_node_whose_hints_ran_out() {
@@ -39,4 +40,29 @@ async fn status_and_metrics_follow_a_node_whose_hints_ran_out() {
     assert!(partitions.iter().all(|partition| partition["compared_ms"].is_u64()), "{told}");
     assert_eq!(partitions.iter().filter(|partition| partition["pulled"].as_u64() >= Some(7)).count(), 1, "{told}");
     assert!(cluster.metrics(N3).await.sum("quorate_partition_pulled_bytes") > 0.0);
+}
+
+/// A node learns in memory that a linearizable write was chosen. After a kill, `sync` once said that each node had
+/// everything, while reads at `one` lacked those writes for seconds.
+#[tokio::test]
+async fn after_a_restart_and_a_sync_each_node_shows_the_last_linearizable_writes() {
+    let mut cluster = TestCluster::start(ClusterSpec { partitions: Some(4), ..spec(3) }).await;
+    let (keys, client) = (Vec::from_iter((0..8).map(|key| format!("k{key}"))), cluster.client().await);
+    for value in ["old", "new"] {
+        for key in &keys {
+            client.put(key, value).level(Level::Linearizable).deadline(PATIENCE).await.expect("all nodes are up");
+        }
+    }
+    for node in [N1, N2, N3] {
+        cluster.kill(node).expect("it ran");
+    }
+    for node in [N1, N2, N3] {
+        cluster.restart(node).await.unwrap_or_else(|error| panic!("{error}"));
+    }
+    cluster.cli(&["sync"]).await.exits(0).says("n3 has everything");
+    let bucket = cluster.client().await.default_bucket();
+    for (node, key) in [N1, N2, N3].into_iter().flat_map(|node| keys.iter().map(move |key| (node, key))) {
+        let read = bucket.clone().via(node).get(key).level(Level::One).await.expect("the node is up");
+        assert_eq!(Vec::from_iter(read.values()), ["new"], "{key} at {node}");
+    }
 }

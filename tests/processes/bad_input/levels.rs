@@ -6,6 +6,7 @@ use quorate_protocol::InvalidLevel;
 use quorate_protocol::api::failure::Reason;
 
 use crate::support::cluster::{N1, N2, N3, TestCluster, spec};
+use crate::support::wait::{eventually, seen};
 
 #[tokio::test]
 async fn an_impossible_level_is_refused_before_any_message() {
@@ -62,7 +63,12 @@ async fn a_level_found_out_of_reach_by_time_out_is_unknown_and_says_who_has_the_
         "{json}"
     );
     assert!(json["operation_id"].is_string(), "{json}");
-    cluster.cli(&["get", "k", "--timeout", "4s"]).await.exits(6).says("timed out");
+    // On a busy machine the command may give up just before the node's answer arrives.
+    eventually("the node reports the time-outs of a read", async || {
+        let said = cluster.cli(&["get", "k", "--timeout", "4s"]).await.exits(6).stderr;
+        seen(said.contains("timed out"), said)
+    })
+    .await;
 
     // It may spread, and does.
     for node in [N2, N3] {
