@@ -3,7 +3,7 @@
 //! ```text
 //! | p | part | leaf, u16 BE | key |  ->  whether it has Paxos state, size, fingerprint     anti-entropy
 //! | d | part | time, u64 BE | key |      deleted (time 0), or expires then                 purging, quotas
-//! | e | part | time, u64 BE | key |      a first or last expiry that `d` lacks           change feed
+//! | e | part | time, u64 BE | key |      a first or last expiry that `d` lacks           change feed, quotas
 //! | u | part | key |                     undecided, or held by a transaction               Paxos repair
 //! ```
 //!
@@ -43,6 +43,8 @@ pub struct Summary {
     due_ms: Option<u64>,
     /// When the first and the last value expire, unless `due_ms` says so.
     expiries: [Option<NonZeroU64>; 2],
+    /// Whether the key has values, and all of them expire.
+    is_passing: bool,
     is_unfinished: bool,
 }
 
@@ -62,14 +64,19 @@ impl Summary {
             size: Listed::bytes_of(record).next_power_of_two().ilog2() as u8,
             due_ms,
             expiries: [first_ms.filter(|_| first_ms != due_ms), last_ms].map(|ms| ms.and_then(NonZeroU64::new)),
+            is_passing: first_ms.is_some() && record.eventual.has_value() && !record.eventual.has_value_at(u64::MAX),
             is_unfinished: record.is_unfinished(),
         }
     }
 
-    /// When the key loses all its values, if they expire at one time and no Paxos round or transaction is unfinished.
+    /// Returns the index key at which a key loses its last value, if that happens by `by_ms`, and no Paxos round or
+    /// transaction is unfinished.
     #[must_use]
-    pub fn ends_ms(&self) -> Option<u64> {
-        self.due_ms.filter(|ms| *ms > 0 && self.expiries == [None; 2] && !self.is_unfinished)
+    pub fn end_by(&self, by_ms: u64, part: StoredPart, key: &[u8]) -> Option<Vec<u8>> {
+        let [first, last] = self.expiries;
+        let (kind, ms) = last.or(first).map(|ms| (EXPIRY, ms.get())).or(self.due_ms.map(|ms| (DUE, ms)))?;
+        let has_ended = self.is_passing && !self.is_unfinished && (1..=by_ms).contains(&ms);
+        has_ended.then(|| at(kind, part, &[&ms.to_be_bytes(), key].concat()))
     }
 
     fn listing(self) -> Option<[u8; 10]> {
@@ -130,23 +137,12 @@ pub fn due_by(part: StoredPart, ms: u64) -> Span {
     at(DUE, part, &[])..at(DUE, part, &ms.saturating_add(1).to_be_bytes())
 }
 
-/// The keys of [`due_by`] that are not deleted.
+/// The keys of which the first or the last value expires after one time, and by another. The first span is a part of
+/// [`due_by`], and the second has all other expiries.
 #[must_use]
-pub fn expired_by(part: StoredPart, ms: u64) -> Span {
-    due_by(part, 0).end..due_by(part, ms).end
-}
-
-/// Returns the index key of a key that is due at `ms`.
-#[must_use]
-pub fn due(part: StoredPart, ms: u64, key: &[u8]) -> Vec<u8> {
-    at(DUE, part, &[&ms.to_be_bytes(), key].concat())
-}
-
-/// The keys of which the first or the last value expires after one time, and by another.
-#[must_use]
-pub fn expiring(part: StoredPart, after_ms: u64, by_ms: u64) -> Vec<Span> {
+pub fn expiring(part: StoredPart, after_ms: u64, by_ms: u64) -> [Span; 2] {
     let above = |kind, ms: u64| at(kind, part, &ms.saturating_add(1).to_be_bytes());
-    [DUE, EXPIRY].map(|kind| above(kind, after_ms)..above(kind, by_ms)).into()
+    [DUE, EXPIRY].map(|kind| above(kind, after_ms)..above(kind, by_ms))
 }
 
 /// Whether an entry follows from the records, whichever release has written them.

@@ -23,6 +23,7 @@
 //! | the cluster has 30 nodes instead of 3 | `growth` |
 //! | nodes and links fail, and the nodes judge their health | `health` |
 //! | all replicas of a partition change while a consumer follows its feed | `feed` |
+//! | values expire and entries are popped, in keys that no purge can take | `dead_bytes` |
 //! | a month of failures passes without an operator | `month` |
 //!
 //! **What it rests on.** One thread runs a simulation. Nodes and clients take time from the runtime, whose clock is the
@@ -46,6 +47,7 @@
 mod broken;
 mod cancellation;
 mod cluster;
+mod dead_bytes;
 mod deadline;
 mod direct;
 mod feed;
@@ -57,3 +59,7 @@ mod partition;
 mod redis;
 mod slow_reader;
 mod workload;
+
+/// The allocator of the binary.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

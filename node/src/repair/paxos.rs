@@ -86,7 +86,7 @@ async fn finish(node: &Node<impl Env>, key: StorageKey) -> Result<(), Failure> {
 /// The records cannot be read from the disk.
 pub async fn find(node: &Node<impl Env>, part: StoredPart) -> Result<(), Refusal> {
     let is_undecided = KeyRecord::is_unfinished;
-    let mut search = Search::new(part, index::unfinished(part), PAGE);
+    let mut search = Search::new(part, vec![index::unfinished(part)], PAGE);
     let pick =
         move |key: &[u8], record| is_undecided(&record).then(|| (StorageKey::new(part.1, part.0, key), key.len()));
     while let Some(keys) = search.next(node, pick).await? {

@@ -351,7 +351,7 @@ impl<E: Env> Puller<'_, E> {
             let is_undecided = KeyCounts::of(&[], &record).undecided > 0;
             is_undecided.then(|| (Listed { has_paxos_state: false, ..Listed::new(key, &record) }, key.len()))
         };
-        let mut search = Search::new(part, index::unfinished(part), PAGE);
+        let mut search = Search::new(part, vec![index::unfinished(part)], PAGE);
         while let Some(page) = search.next(node, pick).await? {
             let mut left = VecDeque::from(page);
             while !left.is_empty() {

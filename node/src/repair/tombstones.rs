@@ -1,12 +1,14 @@
 //! Tombstone garbage collection, a page at a time. [`quorate_anti_entropy::tombstones`] says why it is safe.
 //!
-//! A purge waits for a replica that is down, also for a former one. Expired values do not wait with it: a Paxos round
-//! removes each, as for a linearizable read, and leaves only a tombstone.
+//! A purge waits for a replica that is down, also for a former one. Only tombstones wait with it: a Paxos round removes
+//! each expired value, as for a linearizable read, and the popped entries that a deleted key has kept for retries. Such
+//! a round also removes the expired values of keys that no purge takes, because they keep a sibling or a fencing token.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use quorate_anti_entropy::merkle::KeyCounts;
 use quorate_anti_entropy::tombstones::{
     PartId, Purge, Purged, Purging, Retired, end_before_ms, ends_registers, must_expire_first, to_end,
 };
@@ -38,16 +40,17 @@ use crate::{Env, Node, coordinator};
 
 /// Keys that are asked about in one message.
 const PAGE: PageLimit = PageLimit { count: RETIRED_MAX, bytes: 1 << 20 };
-/// Intervals between two searches for expired values without an index. Each reads every part that has an expiry.
-const EXPIRED_SELDOM: u64 = 10;
+/// Intervals between two *thorough* rounds. Those read the records that no index singles out: tombstones with popped
+/// entries, and the expired values of a node without an index.
+const THOROUGH_EVERY: u64 = 10;
 
 /// The state that is kept from one round of purging to the next.
 #[derive(Debug, Default)]
 pub(crate) struct Purger {
     /// The node ends no Paxos register before this tick.
     ends_from: Tick,
-    expired_due: Tick,
-    /// The first part that the last round had no time for, and whether that round looked for expired values.
+    thorough_due: Tick,
+    /// The first part that the last round had no time for, and whether that round was thorough.
     left: Option<(usize, bool)>,
 }
 
@@ -61,18 +64,20 @@ impl Purger {
     pub(crate) async fn purge(&mut self, node: &Node<impl Env>, began: Tick) {
         let every = node.settings.timing.compare_every;
         let until = node.now().after(every);
-        let (first, with_expired) = self.left.take().unwrap_or((0, began >= self.expired_due));
-        if with_expired && !node.disk.directory_version().has_repair_index() {
-            self.expired_due = began.after(every.saturating_mul(EXPIRED_SELDOM));
+        let (first, is_thorough) = self.left.take().unwrap_or((0, began >= self.thorough_due));
+        if is_thorough {
+            self.thorough_due = began.after(every.saturating_mul(THOROUGH_EVERY));
         }
+        let with_expired = is_thorough || node.disk.directory_version().has_repair_index();
         for (index, part) in node.layout().parts().into_iter().enumerate().skip(first) {
             let counts = node.storage.with_trees(|trees| trees.counts(part.0, part.1));
-            let is_worth_it = counts.deleted > 0 || (with_expired && counts.expiring > 0);
+            let dead = Dead { expired: with_expired && counts.expiring > 0, popped: is_thorough && counts.deleted > 0 };
+            let is_worth_it = counts.deleted > 0 || dead.expired;
             if is_worth_it && node.now() >= until {
-                self.left = Some((index, with_expired));
+                self.left = Some((index, is_thorough));
                 break;
             }
-            if is_worth_it && let Err(error) = self.collect(node, part, with_expired && counts.expiring > 0).await {
+            if is_worth_it && let Err(error) = self.collect(node, part, dead).await {
                 tracing::debug!(%error, "records of deleted keys stay for now");
                 // Any other error would stop the next part too.
                 if !matches!(error, Interrupted::RefusedHere(Refusal::Damaged)) {
@@ -82,10 +87,10 @@ impl Purger {
         }
     }
 
-    async fn collect(&self, node: &Node<impl Env>, part: StoredPart, with_expired: bool) -> Result<(), Interrupted> {
+    async fn collect(&self, node: &Node<impl Env>, part: StoredPart, dead: Dead) -> Result<(), Interrupted> {
         node.serves()?;
-        if with_expired && node.now() >= self.ends_from {
-            remove_expired(node, part).await?;
+        if node.now() >= self.ends_from {
+            remove_dead(node, part, dead).await?;
         }
         self.purge_part(node, part).await
     }
@@ -96,13 +101,15 @@ impl Purger {
             return Ok(());
         }
         let may_count = node.layout().bucket_in(part.0).is_some_and(|bucket| bucket.counts == Counts::Merge);
-        let mut search = Search::new(part, index::due_by(part, node.earliest_ms().saturating_sub(AHEAD_MS_MAX)), PAGE);
+        let due = index::due_by(part, node.earliest_ms().saturating_sub(AHEAD_MS_MAX));
+        let mut search = Search::new(part, vec![due], PAGE);
         loop {
             let (now_ms, options) = (node.earliest_ms(), node.options());
             let gone = move |key: &[u8], record: KeyRecord| Gone::of((part, key), &record, may_count, now_ms, options);
             let Some(page) = search.next(node, gone).await? else { return Ok(()) };
             if node.now() >= self.ends_from && ends_registers(&placed.homes, &node.down(&placed.homes), node.me()) {
-                end_registers(node, &page).await;
+                let ends = page.iter().filter_map(|gone| Some((gone.key.clone(), gone.end_before_ms?)));
+                end_registers(node, ends.collect()).await;
             }
             let keys = seen_by_all(node, part.0, &placed.homes, page).await?;
             load_all(node, keys.iter().map(|(key, _)| key.clone()).collect()).await;
@@ -119,6 +126,15 @@ impl Purger {
             rest(node, node.now().since(began)).await;
         }
     }
+}
+
+/// The kinds of dead bytes that a round looks for in a part.
+#[derive(Clone, Copy)]
+struct Dead {
+    /// Values that have expired.
+    expired: bool,
+    /// Entries that were popped from a key that is now deleted.
+    popped: bool,
 }
 
 /// A key that has no value any more.
@@ -152,29 +168,44 @@ impl Gone {
     }
 }
 
-/// Removes the values of a part's expired keys, as long as that falls to this node.
-async fn remove_expired(node: &Node<impl Env>, part: StoredPart) -> Result<(), Refusal> {
-    let (now_ms, options) = (node.earliest_ms(), node.options());
-    let expired = move |key: &[u8], record: KeyRecord| {
-        let is_due = record.is_gone(now_ms) && record.eventual.has_expired(now_ms) && !record.is_unfinished();
-        let (stored, end_before_ms) = (StorageKey::new(part.1, part.0, key), Some(end_before_ms(now_ms, options)));
-        is_due.then_some((Gone { key: stored, end_before_ms, deleted: None }, key.len()))
+/// Removes the dead bytes of a part that no purge would remove now, as long as that falls to this node.
+async fn remove_dead(node: &Node<impl Env>, part: StoredPart, dead: Dead) -> Result<(), Refusal> {
+    let (now_ms, options, purge_waits) = (node.earliest_ms(), node.options(), purge_waits(node, part));
+    let by_ms = now_ms.saturating_sub(AHEAD_MS_MAX);
+    let [all_expire, others] = index::expiring(part, 0, by_ms);
+    let deleted = index::due_by(part, 0);
+    let spans =
+        [(deleted, dead.popped && purge_waits), (all_expire, dead.expired && purge_waits), (others, dead.expired)];
+    let spans: Vec<_> = spans.into_iter().filter_map(|(span, is_wanted)| is_wanted.then_some(span)).collect();
+    if spans.is_empty() {
+        return Ok(());
+    }
+    let pick = move |key: &[u8], record: KeyRecord| {
+        let has_popped = || to_end(&record, now_ms, options).is_some() && KeyCounts::of(key, &record).live_bytes > 0;
+        let is_left = !record.is_unfinished() && (purge_waits || !record.is_gone(now_ms));
+        let is_due = is_left && (record.eventual.has_expired(by_ms) || has_popped());
+        is_due.then(|| ((StorageKey::new(part.1, part.0, key), end_before_ms(now_ms, options)), key.len()))
     };
-    let mut search = Search::new(part, index::expired_by(part, now_ms.saturating_sub(AHEAD_MS_MAX)), PAGE);
-    while removes_expired(node, part)
-        && let Some(page) = search.next(node, expired).await?
+    let mut search = Search::new(part, spans, PAGE);
+    while is_first_of_majority(node, part)
+        && let Some(page) = search.next(node, pick).await?
     {
-        end_registers(node, &page).await;
+        end_registers(node, page).await;
     }
     Ok(())
 }
 
-/// Whether the purge of a part waits for a node that is down, a majority is up, and this node is the first of it.
-fn removes_expired(node: &Node<impl Env>, part: StoredPart) -> bool {
-    node.layout().of_part(part).is_some_and(|Placed { homes, leaving, .. }| {
-        let down = node.down(homes.iter().chain(leaving.iter().copied()));
-        !down.is_empty()
-            && ends_registers(homes, &down, node.me())
+/// Whether the purge of a part waits for a node that is down.
+fn purge_waits(node: &Node<impl Env>, part: StoredPart) -> bool {
+    let waits = |placed: &Placed| !node.down(placed.homes.iter().chain(placed.leaving.iter().copied())).is_empty();
+    node.layout().of_part(part).is_some_and(waits)
+}
+
+/// Whether a majority of a part's replicas is up, and this node is the first of them.
+fn is_first_of_majority(node: &Node<impl Env>, part: StoredPart) -> bool {
+    node.layout().of_part(part).is_some_and(|Placed { homes, .. }| {
+        let down = node.down(homes);
+        ends_registers(homes, &down, node.me())
             && Needed::majority(homes).is_met(homes, |replica| !down.contains(&replica))
     })
 }
@@ -202,9 +233,9 @@ async fn can_succeed(node: &Node<impl Env>, part: StoredPart, replicas: &Prefere
     Ok(false)
 }
 
-/// Ends the Paxos registers that can end now. A later round retries those that fail.
-async fn end_registers(node: &Node<impl Env>, keys: &[Gone]) {
-    let ends: Vec<_> = keys.iter().filter_map(|gone| Some((gone.key.clone(), gone.end_before_ms?))).collect();
+/// Runs a Paxos round on each key. The round removes expired values, and ends the register if [`to_end`] allows that. A
+/// later round of purging retries those that fail.
+async fn end_registers(node: &Node<impl Env>, ends: Vec<(StorageKey, u64)>) {
     let end = |(key, before_ms)| async move {
         let _ = coordinator::run_own(node, Request::end(key, node.now().after(FINISH_MICROS), before_ms)).await;
     };

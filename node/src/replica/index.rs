@@ -18,7 +18,7 @@ const AHEAD_MAX: usize = 16;
 /// Most leaves whose records are read one by one: a sixteenth of a part. Beyond that the part is walked.
 const LEAVES_MAX: usize = 256;
 
-/// A search for the durable records in a span of the index.
+/// A search for the durable records in some spans of the index.
 #[derive(Debug)]
 pub(crate) struct Search {
     /// The spans that are left to search. `None` once the index has turned out to be missing.
@@ -28,8 +28,8 @@ pub(crate) struct Search {
 }
 
 impl Search {
-    pub(crate) fn new(part: StoredPart, span: Span, limit: PageLimit) -> Self {
-        Self { spans: Some(vec![span]), walk: Walk::over(part, limit), is_over: false }
+    pub(crate) fn new(part: StoredPart, spans: Vec<Span>, limit: PageLimit) -> Self {
+        Self { spans: Some(spans), walk: Walk::over(part, limit), is_over: false }
     }
 
     /// A search among all records.
@@ -44,7 +44,7 @@ impl Search {
         Self { spans, walk: Walk { leaves: Some(leaves.clone()), ..Walk::over(part, limit) }, is_over: false }
     }
 
-    /// Returns the next page, as [`Disk::walk`] would. `pick` must refuse the records that the span is not meant to
+    /// Returns the next page, as [`Disk::walk`] would. `pick` must refuse the records that the spans are not meant to
     /// select.
     pub(crate) async fn next<T: Send + 'static>(
         &mut self,

@@ -393,7 +393,7 @@ fn m11_two_puts_in_one_round_trip_each_and_a_compare_and_set() {
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m12_a_put_from_before_the_end_and_one_after_it() {
     let scenario = purges(&[&[Put(30)], &[Put(10), Delete, End, Put(20)]], AFTER_AN_END);
-    holds_without(&scenario, Some(0), 22_987, &[Mark::KeyPurged]);
+    holds_without(&scenario, Some(0), 21_755, &[Mark::KeyPurged]);
 }
 
 #[test]
@@ -405,7 +405,7 @@ fn m12_a_sending_from_before_the_end_then_a_read() {
 #[test]
 fn m12_an_eventual_put_from_before_the_end_and_one_after_it_then_a_read() {
     let scenario = purges(&[&[EventualPut(10), Delete, End, EventualPut(20), Get]], AFTER_AN_END_AND_AN_EVENTUAL_PUT);
-    holds(&scenario, 4_523, &[Mark::KeyPurged, Mark::Absorbed]);
+    holds(&scenario, 4_283, &[Mark::KeyPurged, Mark::Absorbed]);
 }
 
 #[test]
@@ -417,14 +417,14 @@ fn m12_a_node_restarts_and_has_lost_an_eventual_put() {
 #[test]
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m13_a_chain_ends_beside_a_put() {
-    holds(&purges(&[&[Put(10), Delete, End], &[Put(20)]], BEFORE_AN_END), 31_398, &[Mark::KeyPurged]);
+    holds(&purges(&[&[Put(10), Delete, End], &[Put(20)]], BEFORE_AN_END), 30_978, &[Mark::KeyPurged]);
 }
 
 /// The put's proposer would go on with the old chain.
 #[test]
 fn m13_a_put_that_misses_the_end_begins_again() {
     let scenario = purges(&[&[Put(10), Delete, End], &[Put(20)]], AFTER_A_MISSED_END);
-    holds(&two_rounds(scenario), 2_577, &[Mark::KeyPurged, Mark::AcceptDirty]);
+    holds(&two_rounds(scenario), 2_465, &[Mark::KeyPurged, Mark::AcceptDirty]);
 }
 
 #[test]
@@ -591,33 +591,33 @@ fn large_m11_then_a_read() {
 #[ignore = "takes long: make model"]
 fn large_m12_then_a_read() {
     let scenario = purges(&[&[Put(30)], &[Put(10), Delete, End, Put(20), Get]], AFTER_AN_END);
-    holds_without(&scenario, Some(0), 624_335, &[Mark::KeyPurged]);
+    holds_without(&scenario, Some(0), 561_173, &[Mark::KeyPurged]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m12_a_node_restarts() {
     let scenario = purges(&[&[Put(30)], &[Put(10), Delete, End, Put(20)]], AFTER_AN_END);
-    holds(&Scenario { crash: Some(Crash::Restart), ..scenario }, 190_658, &[Mark::KeyPurged]);
+    holds(&Scenario { crash: Some(Crash::Restart), ..scenario }, 179_610, &[Mark::KeyPurged]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m13_from_the_delete() {
-    holds(&purges(&[&[Put(10), Delete, End], &[Put(20)]], AFTER_A_DELETE), 67_106, &[Mark::KeyPurged]);
+    holds(&purges(&[&[Put(10), Delete, End], &[Put(20)]], AFTER_A_DELETE), 66_686, &[Mark::KeyPurged]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m13_a_node_restarts() {
     let scenario = purges(&[&[Put(10), Delete, End], &[Put(20)]], BEFORE_AN_END);
-    holds(&Scenario { crash: Some(Crash::Restart), ..scenario }, 306_404, &[Mark::KeyPurged]);
+    holds(&Scenario { crash: Some(Crash::Restart), ..scenario }, 301_264, &[Mark::KeyPurged]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m13_then_a_read() {
-    holds(&purges(&[&[Put(10), Delete, End], &[Put(20), Get]], BEFORE_AN_END), 632_484, &[Mark::KeyPurged]);
+    holds(&purges(&[&[Put(10), Delete, End], &[Put(20), Get]], BEFORE_AN_END), 610_809, &[Mark::KeyPurged]);
 }
 
 #[test]

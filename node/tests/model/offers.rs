@@ -100,7 +100,7 @@ fn an_offered_vote_and_its_outcome_beside_an_eventual_put() {
 #[test]
 fn an_offer_from_before_the_end_and_one_after_it() {
     let scenario = purges(&[&[Put(30)], &[Put(10), Delete, End, Put(20)]], AFTER_AN_END);
-    holds_without(&scenario, Some(0), 6_736, &[Mark::Offered, Mark::KeyPurged]);
+    holds_without(&scenario, Some(0), 7_684, &[Mark::Offered, Mark::KeyPurged]);
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn a_second_sending_from_before_the_end_then_a_read() {
 #[test]
 fn an_offered_end_beside_an_offered_put() {
     let prelude = &[Cue::Done(0), Cue::Done(1), Cue::Begin(2), Cue::Prepare(0, 0)];
-    holds(&purges(&[&[Put(10), Delete, End], &[Put(20)]], prelude), 5_747, &[Mark::Offered, Mark::KeyPurged]);
+    holds(&purges(&[&[Put(10), Delete, End], &[Put(20)]], prelude), 5_891, &[Mark::Offered, Mark::KeyPurged]);
 }
 
 /// The offer is made before the move, or after it.

@@ -23,6 +23,7 @@
 //!   Its repeat has a new issue time, so the horizon does not refuse it. Clients name operations only in a cluster that
 //!   has no [receipts](crate::transaction::receipt) yet.
 //! - A finished transaction goes in the same way, as soon as there are more than [`TRANSACTIONS_KEPT`].
+//! - A register that ends forgets all its operations, and raises the horizon likewise.
 //! - If [`SLOTS_MAX`] are left, further operations are refused as overload.
 //!
 //! A slot's age is the distance between its recorded time and this coordinator's clock, in either direction. So an
@@ -191,6 +192,11 @@ impl DedupTable {
     /// Raises the horizon: the table may lack operations issued up to this time.
     pub(crate) fn may_lack(&mut self, forgotten_ms: u64) {
         self.horizon_ms = self.horizon_ms.max(forgotten_ms);
+    }
+
+    /// Returns the table that has forgotten all these operations.
+    pub(super) fn forgotten(&self) -> Self {
+        Self { horizon_ms: self.latest_ms(), ..Self::default() }
     }
 
     /// Removes the entries that are confirmed or old.

@@ -452,13 +452,13 @@ impl PaxosState {
         Ok(self)
     }
 
-    /// Ends the register, and keeps its versions and operations. The next change begins a new one. The end has a dot of
-    /// its own, which tells a replica that the register has ended.
+    /// Ends the register, keeps its versions, and forgets its operations with their results. The next change begins a
+    /// new register. The end has a dot of its own, which tells a replica that the register has ended.
     fn ended(&self, before_ms: u64, ballot: Ballot) -> Self {
         let mut ended = self.clone();
         let is_needed = self.siblings.has_value() || self.outlives_values() || self.once.latest_ms() >= before_ms;
         if !(self.is_initial() || is_needed) {
-            (ended.inc, ended.seq) = (Ballot::ZERO, 0);
+            (ended.inc, ended.seq, ended.once) = (Ballot::ZERO, 0, self.once.forgotten());
             ended.siblings.cover(Dot { actor: Actor::Chain(ballot), n: 1 });
         }
         ended

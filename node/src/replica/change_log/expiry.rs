@@ -68,7 +68,7 @@ impl BucketLogs {
     ) -> Result<(), Refusal> {
         let (part, log) = ((self.keyspace, partition), self.part(partition));
         let (by_ms, spans) =
-            logged.left.clone().unwrap_or_else(|| (due_ms, index::expiring(part, logged.by_ms, due_ms)));
+            logged.left.clone().unwrap_or_else(|| (due_ms, index::expiring(part, logged.by_ms, due_ms).into()));
         let rows = read_rows(node, part, spans.clone(), KEYS_MAX).await?;
         for row in &rows {
             let key = StorageKey::new(partition, self.keyspace, index::key(row));

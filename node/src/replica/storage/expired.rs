@@ -7,12 +7,12 @@
 //! those records again.
 //!
 //! **Rules.**
-//! - *Once a second*: extend each counter's span of the index to the present, and read that span page by page.
+//! - *Once a second*: extend each counter's spans of the index to the present, and read them page by page.
 //! - *Upon a write to a key that was counted*: add the difference.
-//! - *Upon a write to a key in the span*: note its size. That replaces what a page shows of the key.
+//! - *Upon a write to a key in those spans*: note its size. That replaces what a page shows of the key.
 //! - *Upon a new prefix, or a clock that was set back*: count the part again.
 //!
-//! **Missing.** A part without an index is not counted. Nor is a key whose siblings expire at different times. A
+//! **Missing.** A part without an index is not counted. A key is counted whole, once its last value has expired. A
 //! linearizable write is counted only after its write-back.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,11 +59,11 @@ struct Counter {
     by_prefix: BTreeMap<Bytes, Usage>,
     /// The lengths of the prefixes: a key looks up one prefix of each length.
     lengths: BTreeSet<usize>,
-    /// The entries that are being read. All earlier entries are counted.
-    span: Span,
-    /// The keys in the span that were written since it was extended.
+    /// The entries that are being read, of each kind. All earlier entries of that kind are counted.
+    spans: [Span; 2],
+    /// The keys in the spans that were written since those were extended.
     written: Found,
-    /// The time up to which the span has reached.
+    /// The time up to which the spans have reached.
     by_ms: u64,
     /// Whether the counter may lack keys that expired long ago.
     is_behind: bool,
@@ -74,7 +74,7 @@ impl Counter {
         Self {
             by_prefix: prefixes.iter().map(|prefix| (prefix.clone(), Usage::default())).collect(),
             lengths: prefixes.iter().map(Bytes::len).collect(),
-            span: index::expired_by(part, 0),
+            spans: index::expiring(part, 0, 0),
             written: Found::new(),
             by_ms: 0,
             is_behind,
@@ -83,15 +83,22 @@ impl Counter {
 
     fn extend(&mut self, part: StoredPart, by_ms: u64) {
         self.by_ms = self.by_ms.max(by_ms);
-        self.span.end = index::expired_by(part, self.by_ms).end;
+        for (span, longer) in self.spans.iter_mut().zip(index::expiring(part, 0, self.by_ms)) {
+            span.end = longer.end;
+        }
     }
 
     fn change(&mut self, entry: Vec<u8>, usage: [Usage; 2]) {
-        if entry < self.span.start {
+        if self.spans.iter().any(|span| span.start.first() == entry.first() && entry < span.start) {
             self.count(entry, usage);
-        } else if entry < self.span.end {
+        } else if self.spans.iter().any(|span| span.contains(&entry)) {
             self.written.insert(entry, usage[1]);
         }
+    }
+
+    /// The spans that are not empty.
+    fn unread(&self) -> Vec<Span> {
+        self.spans.iter().filter(|span| !span.is_empty()).cloned().collect()
     }
 
     fn count(&mut self, entry: Vec<u8>, usage: [Usage; 2]) {
@@ -104,17 +111,18 @@ impl Counter {
         }
     }
 
-    /// Counts the span up to `end`. The page must show all writes from before the span was extended.
-    fn add(&mut self, mut page: Found, end: Vec<u8>) {
-        let later = self.written.split_off(&end);
+    /// Counts the spans up to `end`. The page must show all writes from before the spans were extended.
+    fn add(&mut self, mut page: Found, end: &[u8]) {
+        let later = self.written.split_off(end);
         page.extend(std::mem::replace(&mut self.written, later));
         page.into_iter().for_each(|(entry, usage)| self.count(entry, [Usage::default(), usage]));
-        self.span.start = end;
+        self.spans.iter_mut().for_each(|span| span.start = end.clamp(&span.start, &span.end).to_vec());
     }
 
-    /// Ends a count. The next one reads what is left of the span.
+    /// Ends a count. The next one reads what is left of the spans.
     fn end(&mut self) {
-        (self.span.end, self.written, self.is_behind) = (self.span.start.clone(), Found::new(), false);
+        self.spans.iter_mut().for_each(|span| span.end.clone_from(&span.start));
+        (self.written, self.is_behind) = (Found::new(), false);
     }
 }
 
@@ -130,8 +138,8 @@ impl Expired {
     pub(super) fn change(&self, key: &StorageKey, Difference { summaries, usage, .. }: &Difference) {
         let changes = [[usage[0], Usage::default()], [Usage::default(), usage[1]]];
         for (summary, change) in summaries.iter().zip(changes) {
-            if let Some(ms) = summary.ends_ms().filter(|ms| *ms <= self.by_ms.load(Ordering::SeqCst)) {
-                self.with(key.part(), |counter| counter.change(index::due(key.part(), ms, key.key()), change));
+            if let Some(entry) = summary.end_by(self.by_ms.load(Ordering::SeqCst), key.part(), key.key()) {
+                self.with(key.part(), |counter| counter.change(entry, change));
             }
         }
     }
@@ -194,10 +202,11 @@ pub async fn count_expired(node: &Node<impl Env>) -> usize {
 
 /// Counts the next page of a part. None if no page is left, or the page cannot be read.
 async fn count_page(node: &Node<impl Env>, part: StoredPart) -> Option<()> {
-    let span = node.storage.expired.with(part, |counter| counter.span.clone()).filter(|span| !span.is_empty())?;
-    let entries = node.disk.read_index(part, vec![span.clone()], KEYS_MAX).await?;
+    let spans = node.storage.expired.with(part, |counter| counter.unread())?;
+    let end = spans.last()?.end.clone();
+    let entries = node.disk.read_index(part, spans, KEYS_MAX).await?;
     let last = entries.last().filter(|_| entries.len() == KEYS_MAX);
-    let end = last.map_or(span.end, |(last, _)| [&last[..], &[0]].concat());
+    let end = last.map_or(end, |(last, _)| [&last[..], &[0]].concat());
     let mut page = Found::new();
     for some in entries.chunks(AT_ONCE_MAX) {
         let keys: Vec<_> = some.iter().map(|entry| StorageKey::new(part.1, part.0, index::key(entry))).collect();
@@ -206,14 +215,14 @@ async fn count_page(node: &Node<impl Env>, part: StoredPart) -> Option<()> {
         for (key, (entry, _)) in keys.iter().zip(some) {
             throttle.next(node).await;
             let record = node.with_record(key, |records, store| records.written(store, key)).ok()?;
-            if Summary::of(key.key(), &record).ends_ms().is_some_and(|ms| index::due(part, ms, key.key()) == *entry) {
+            if Summary::of(key.key(), &record).end_by(u64::MAX, part, key.key()).as_ref() == Some(entry) {
                 page.insert(entry.clone(), KeyCounts::of(key.key(), &record).usage());
             }
         }
     }
     // The index may show a write that is not counted yet. Such a write holds its key's lock until it is.
     node.storage.stripes.iter().for_each(|stripe| drop(lock(stripe)));
-    node.storage.expired.with(part, |counter| counter.add(page, end))
+    node.storage.expired.with(part, |counter| counter.add(page, &end))
 }
 
 #[cfg(test)]
@@ -233,8 +242,15 @@ mod tests {
         Usage { keys: 1, bytes }
     }
 
-    fn entries(held: Held) -> impl Iterator<Item = (Vec<u8>, Usage)> {
-        KEYS.into_iter().zip(held).map(|(key, (ms, bytes))| (index::due(PART, ms, key), usage(bytes)))
+    /// The entry of a key that expires at `ms`. The size decides of which kind the entry is.
+    fn entry(key: &[u8], (ms, bytes): (u64, u64)) -> Vec<u8> {
+        let [due, other] = index::expiring(PART, ms - 1, ms);
+        [&if bytes.count_ones() % 2 == 0 { due } else { other }.start, key].concat()
+    }
+
+    fn unread(held: Held, counter: &Counter) -> Found {
+        let entries = KEYS.into_iter().zip(held).map(|(key, held)| (entry(key, held), usage(held.1)));
+        entries.filter(|(entry, _)| counter.spans.iter().any(|span| span.contains(entry))).collect()
     }
 
     /// Every order of four writes, before and after each page is read. A write may give its key any expiry.
@@ -245,19 +261,18 @@ mod tests {
             let mut write = |held: &mut Held, counter: &mut Counter| {
                 let (key, new) = (usize::from(choices % 8 < 4), (1 + choices % 4, 4 + choices));
                 let old = std::mem::replace(&mut held[key], new);
-                counter.change(index::due(PART, old.0, KEYS[key]), [usage(old.1), Usage::default()]);
-                counter.change(index::due(PART, new.0, KEYS[key]), [Usage::default(), usage(new.1)]);
+                counter.change(entry(KEYS[key], old), [usage(old.1), Usage::default()]);
+                counter.change(entry(KEYS[key], new), [Usage::default(), usage(new.1)]);
                 choices /= 8;
             };
             for by_ms in [2, 3] {
                 counter.extend(PART, by_ms);
-                while !counter.span.is_empty() {
+                while let Some(last) = counter.unread().pop() {
                     write(&mut held, &mut counter);
-                    let left: Found = entries(held).filter(|(entry, _)| counter.span.contains(entry)).collect();
-                    let page: Found = left.into_iter().take(1).collect();
-                    let end = page.keys().next().map_or(counter.span.end.clone(), |last| [&last[..], &[0]].concat());
+                    let page: Found = unread(held, &counter).into_iter().take(1).collect();
+                    let end = page.keys().next().map_or(last.end, |last| [&last[..], &[0]].concat());
                     write(&mut held, &mut counter);
-                    counter.add(page, end);
+                    counter.add(page, &end);
                 }
                 counter.end();
                 let [kim, lee] = held.map(|(ms, bytes)| if ms <= by_ms { usage(bytes) } else { Usage::default() });
@@ -273,8 +288,8 @@ mod tests {
             expired.extend(&[(PART, prefixes.iter().copied().map(Bytes::from).collect())], by_ms);
             let meanwhile = expired.of(PART, b"");
             expired.with(PART, |counter| {
-                let page = entries([(5_000, 1), (9_000, 2)]).filter(|(entry, _)| counter.span.contains(entry));
-                counter.add(page.collect(), counter.span.end.clone());
+                let (page, end) = (unread([(5_000, 1), (9_000, 2)], counter), counter.spans[1].end.clone());
+                counter.add(page, &end);
                 counter.end();
             });
             [meanwhile, expired.of(PART, b"")].map(|usage| usage.map(|it| it.bytes))

@@ -226,7 +226,8 @@ impl Proposer {
             step.next.once = base.once.clone();
             steps.push((waiting.ticket, step));
         }
-        if state.once == pruned_table && !self.refuses_for_ever(&steps) {
+        let has_ended = state.is_initial() && !base.is_initial();
+        if state.once == pruned_table && !has_ended && !self.refuses_for_ever(&steps) {
             // Run no round only to shrink the table.
             state.once = base.once.clone();
         } else {

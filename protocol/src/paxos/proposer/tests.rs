@@ -178,6 +178,20 @@ fn a_chain_that_somebody_uses_in_the_same_round_does_not_end() {
     assert!(cluster.run(1, end).expect("alone").state.is_initial());
 }
 
+/// The result of a pop is as large as its entry, and once stayed until the purge.
+#[test]
+fn a_register_that_ends_keeps_no_result_and_applies_no_operation_again() {
+    let mut cluster = Cluster::new();
+    cluster.run(1, increment(1)).expect("applied");
+    cluster.run(1, change(2, 1, Change::Write(Body::Tombstone))).expect("applied");
+    cluster.run(1, Operation { change: Change::End { before_ms: u64::MAX }, ..identity() }).expect("alone");
+    for me in 1..=3 {
+        assert!(cluster.record(me).paxos.accepted.as_ref().is_some_and(|it| it.state.once.is_empty()));
+    }
+    let again = cluster.run(2, retried(increment(1))).expect("answered");
+    assert!(matches!(again.decision, Decision::TooOld { .. }), "{again:?}");
+}
+
 #[test]
 fn a_failed_compare_and_set_shows_what_is_there_and_leaves_no_record() {
     let mut cluster = Cluster::new();
