@@ -165,10 +165,16 @@ fn timing(options: &Options) -> Timing {
         Traffic::Linearizable | Traffic::Mixed | Traffic::Once => 1 + options.seed % 8,
         _ => 1,
     };
+    let end_registers_after = match options.traffic {
+        Traffic::Upgrade => HEARTBEAT_MICROS,
+        // A Paxos round that removes an expired value logs its key too, and would hide a feed that misses the expiry.
+        Traffic::Feed if options.seed % 4 == 1 => 600_000_000,
+        _ => 0,
+    };
     Timing {
         compare_every: HEARTBEAT_MICROS * heartbeats,
         step_every: HEARTBEAT_MICROS,
-        end_registers_after: if options.traffic == Traffic::Upgrade { HEARTBEAT_MICROS } else { 0 },
+        end_registers_after,
         answer_within,
         agree_within: FINISH_MICROS,
         note_within: 2 * options.network.delay_micros_max + options.node.sync_micros_max / 4,
