@@ -64,7 +64,7 @@ pub(super) async fn make(
 /// Awaits `change`, which returns a layout that has the withdrawal, and then waits for all members.
 ///
 /// # Errors
-/// Those of `change`. Exit 6 if a member has not confirmed the layout.
+/// The errors of `change`. Exit 6 if a member has not confirmed the layout.
 pub(super) async fn confirmed(
     (client, before): (&Client, &Layout),
     name: &UserName,
