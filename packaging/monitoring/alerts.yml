@@ -91,7 +91,7 @@ groups:
       - alert: QuorateProbeJudgesNothing
         expr: >-
           sum without (verdict) (increase(quorate_probe_rounds_total{verdict=~"kept|violation"}[15m])) == 0 or
-          up{job="quorate-probe"} == 0
+          up{job="quorate-probe"} == 0 or up == 0 and on (job, instance) last_over_time(quorate_probe_rounds_total[1d])
         for: 5m
         labels:
           severity: warning
@@ -103,14 +103,17 @@ groups:
       - alert: QuorateBackupOld
         expr: >-
           time() - quorate_backup_last_success_timestamp_seconds > 2 * quorate_backup_interval_seconds + 60 or
-          up{job="quorate-backup"} == 0
+          up{job="quorate-backup"} == 0 or up == 0 and on (job, instance)
+          last_over_time(quorate_backup_interval_seconds[1d]) or
+          kube_cronjob_status_last_schedule_time{cronjob=~".*quorate.*-backup"} unless kube_cronjob_status_active > 0
+          unless kube_cronjob_status_last_successful_time >= kube_cronjob_status_last_schedule_time
         for: 15m
         labels:
           severity: warning
         annotations:
           summary: >-
-            The last good backup is older than two intervals and a minute, or the backup service is down. Newer writes
-            are in no backup.
+            The last good backup is older than two intervals and a minute, the backup service is down, or the chart's
+            CronJob has failed. Newer writes are in no backup.
           description: >-
             Start the service, or read in its log why backups fail. If each backup takes that long, choose a longer
             `--every`.
@@ -128,7 +131,7 @@ groups:
             Delete keys, enlarge the disk, or add nodes.
       - alert: QuorateNodeDown
         expr: >-
-          up{job="quorate"} == 0
+          up{job="quorate"} == 0 or up == 0 and on (job, instance) last_over_time(quorate_disk_full[1d])
         for: 5m
         labels:
           severity: warning

@@ -119,6 +119,27 @@ def check(folder, cases):
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
+def test_a_target_that_stops_answering_is_noticed_under_any_job_name(tmp_path):
+    def stopped(metric):
+        target = '{job="shop/pods",instance="10.0.0.1:9400"}'
+        return {f"up{target}": f"1x9 0x{MINUTES}", metric + target: "0x9 stale"}
+
+    def cron_job(succeeded, active):
+        times = {"last_schedule_time": 200, "last_successful_time": succeeded, "active": active}
+        return {f'kube_cronjob_status_{name}{{cronjob="quorate-backup"}}': steady(it) for name, it in times.items()}
+
+    cases = [
+        ("a node", stopped("quorate_disk_full"), ["NodeDown"]),
+        ("the backup service", stopped("quorate_backup_interval_seconds"), ["BackupOld"]),
+        ("the probe", stopped("quorate_probe_rounds_total"), ["ProbeJudgesNothing"]),
+        ("another program", stopped("other_total"), []),
+        ("a CronJob that has failed", cron_job(100, 0), ["BackupOld"]),
+        ("a CronJob that runs", cron_job(100, 1), []),
+        ("a CronJob that has succeeded", cron_job(300, 0), []),
+    ]
+    check(tmp_path, cases)
+
+
 @contextlib.contextmanager
 def cluster(home, size):
     with Nodes(home, tls=False, started=False) as nodes:

@@ -18,6 +18,7 @@ from probe import probing
 ROOT = Path(__file__).parents[3]
 # What Prometheus adds, and the words of its language that are not followed by a bracket.
 OF_PROMETHEUS = {"up", "job", "instance", "sum", "min", "max", "count", "and", "or", "unless"}
+OF_KUBERNETES = {f"kube_cronjob_status_{it}" for it in ("active", "last_schedule_time", "last_successful_time")}
 
 
 def free_address():
@@ -73,10 +74,12 @@ def unknown(query, metrics):
     names = set(re.findall(r"(?:quorate|process)_\w+", query))
     samples = [line for line in metrics.splitlines() if re.split("[{ ]", line)[0] in names]
     labels = {pair for line in samples for pair in re.findall(r'(\w+)="(.*?)"', line)}
-    known = OF_PROMETHEUS | {re.split("[{ ]", line)[0] for line in samples} | {label for label, _ in labels}
+    query = re.sub(r"\{cronjob=.*?\}", "", query)
+    known = {re.split("[{ ]", line)[0] for line in samples} | {label for label, _ in labels}
     words = set(re.findall(r"\b[a-z]\w*\b(?! ?\()", re.sub(r'".*?"|\[.*?\]', "", query)))
     matched = {(label, value) for label, text in re.findall(r'(\w+)=~?"(.*?)"', query) for value in text.split("|")}
-    return (words - known) | (matched - labels - {("job", f"quorate{it}") for it in ("", "-probe", "-backup")})
+    jobs = {("job", f"quorate{it}") for it in ("", "-probe", "-backup")}
+    return (words - known - OF_PROMETHEUS - OF_KUBERNETES) | (matched - labels - jobs)
 
 
 def test_the_files_are_current(metrics, tmp_path):
