@@ -85,6 +85,11 @@ impl Archive {
         self.identities.recipient()
     }
 
+    /// Whether the archive was opened with a public key alone, and so reads only the files that it has written.
+    pub fn is_write_only(&self) -> bool {
+        self.identities.is_write_only()
+    }
+
     /// The number of the last backup. Lists no files before the last one that was added from here.
     pub async fn last(&self) -> Result<Option<u32>, ArchiveError> {
         let added = self.cache.lock().added.take();

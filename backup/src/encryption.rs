@@ -1,12 +1,14 @@
 //! Encryption: each page, pack and manifest is encrypted in the format of [age](https://age-encryption.org/v1).
 
-use std::io::{self, Read, Seek, SeekFrom};
+#![expect(deprecated, reason = "backup format 3 has X25519 keys, and the last release reads no others")]
+
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::str::FromStr;
 
 use age::secrecy::ExposeSecret;
-use age::x25519::Identity;
-use age::{DecryptError, Decryptor};
+use age::x25519::{Identity, Recipient};
+use age::{DecryptError, Decryptor, Encryptor};
 use bytes::Bytes;
 
 use crate::ArchiveError;
@@ -18,17 +20,22 @@ pub(crate) const MAGIC: &[u8] = b"age-encryption.org/";
 pub(crate) const CHUNK_BYTES: u64 = 64 << 10;
 const TAG_BYTES: u64 = 16;
 
-/// More than the header of a file with one recipient.
+/// More than the header of a file with two recipients.
 const HEADER_BYTES_MAX: u64 = 1 << 10;
 
 /// The prefixes of the kinds of keys that backups do not use, and the warning for a line that has such a key.
 const OTHER_KINDS: [&str; 2] = ["AGE-SECRET-KEY-PQ-", "AGE-PLUGIN-"];
 pub(crate) const OTHER_KIND: &str = "has a post-quantum key or that of a plugin, which backups do not use";
 
+const BESIDE_PUBLIC: &str = "has a second key, but a public key must be the only key of its file";
+
 /// The keys of an identity file. The first encrypts, and all decrypt. Without any, backups are plain.
 #[derive(Clone, Default)]
 pub struct Identities {
     keys: Vec<Identity>,
+    /// The public key of a file that has no secret key. `keys` then has a throwaway key, which encrypts too, so that a
+    /// backup can read back what it has written.
+    public: Option<Recipient>,
     /// The lines with kinds of keys that `age` has, and backups do not use.
     pub(crate) skipped: Vec<usize>,
 }
@@ -42,13 +49,21 @@ impl FromStr for Identities {
         for (line, text) in lines.filter(|(_, text)| !text.is_empty() && !text.starts_with('#')) {
             let bad = |problem| Err(ArchiveError::BadKey { line, problem });
             match text.parse() {
+                Ok(_) if all.public.is_some() => return bad(BESIDE_PUBLIC),
                 Ok(key) => all.keys.push(key),
                 Err(_) if OTHER_KINDS.iter().any(|kind| text.starts_with(kind)) => all.skipped.push(line),
                 Err(_) if text.starts_with("AGE-SECRET-KEY-") => return bad("has a key that is cut short or mistyped"),
-                Err(_) if text.starts_with("age1") => return bad("has a public key, which cannot read a backup back"),
+                Err(_) if text.starts_with("age1") && all.public.is_none() && all.keys.is_empty() => {
+                    let Ok(public) = text.parse() else {
+                        return bad("has a public key that is mistyped, or not X25519");
+                    };
+                    all.public = Some(public);
+                }
+                Err(_) if text.starts_with("age1") => return bad(BESIDE_PUBLIC),
                 Err(_) => return bad("is no key and no comment"),
             }
         }
+        all.keys.extend(all.public.is_some().then(Identity::generate));
         match all.skipped.first() {
             _ if !all.keys.is_empty() => Ok(all),
             Some(&line) => Err(ArchiveError::BadKey { line, problem: OTHER_KIND }),
@@ -60,23 +75,37 @@ impl FromStr for Identities {
 impl Identities {
     /// The text of an identity file with a new key.
     #[must_use]
-    #[expect(deprecated, reason = "backup format 3 has X25519 keys, and the last release reads no others")]
     pub fn generate() -> String {
-        format!("{}\n", Identity::generate().to_string().expose_secret())
+        let key = Identity::generate();
+        format!("{}\n# public key: {}\n", key.to_string().expose_secret(), key.to_public())
+    }
+
+    /// Whether the file has only a public key, which reads no earlier backup.
+    #[must_use]
+    pub fn is_write_only(&self) -> bool {
+        self.public.is_some()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
-    pub(crate) fn recipient(&self) -> Option<String> {
-        self.keys.first().map(|key| key.to_public().to_string())
+    /// The public key with which new files are encrypted.
+    #[must_use]
+    pub fn recipient(&self) -> Option<String> {
+        self.public.clone().or_else(|| self.keys.first().map(Identity::to_public)).map(|key| key.to_string())
+    }
+
+    pub(crate) fn fingerprint(&self) -> Option<String> {
+        self.recipient().map(|key| crate::manifest::hash(key.as_bytes()))
     }
 
     pub(crate) fn encrypt(&self, plain: Vec<u8>) -> Bytes {
-        let encrypted =
-            self.keys.first().map(|key| age::encrypt(&key.to_public(), &plain).expect("it writes to memory"));
-        encrypted.unwrap_or(plain).into()
+        let Some(own) = self.keys.first().map(Identity::to_public) else { return plain.into() };
+        let recipients = self.public.iter().chain([&own]).map(|key| key as &dyn age::Recipient);
+        let encryptor = Encryptor::with_recipients(recipients).expect("X25519 keys go together");
+        let written = encryptor.wrap_output(Vec::new()).and_then(|mut file| file.write_all(&plain).and(file.finish()));
+        written.expect("it writes to memory").into()
     }
 
     pub(crate) fn decrypt(&self, file: &str, bytes: &[u8]) -> Result<Bytes, ArchiveError> {

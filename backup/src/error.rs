@@ -29,11 +29,16 @@ pub enum ArchiveError {
     Encrypted(String),
     #[error("{0} is encrypted with another key than those of --identity; nothing was written")]
     WrongKey(String),
+    #[error("{0} is for another key than that of --identity; give a new public key a new place")]
+    OtherPublicKey(String),
     #[error(
         "the file of --identity must hold lines that begin with AGE-SECRET-KEY-1; `quorate backup keygen` makes one"
     )]
     NoIdentity,
-    #[error("line {line} of the file of --identity {problem}; a key is a line that begins with AGE-SECRET-KEY-1")]
+    #[error(
+        "line {line} of the file of --identity {problem}; a key is a line that begins with AGE-SECRET-KEY-1, or with \
+         age1 if it is public"
+    )]
     BadKey { line: usize, problem: &'static str },
     #[error("the variable {name} must be {wanted}")]
     S3Setting { name: String, wanted: &'static str },

@@ -17,10 +17,7 @@ use crate::{ArchiveError, Identities, Index};
 /// The format number of backup files. Every change that an earlier version would misread raises the number.
 pub const FORMAT: u32 = 3;
 
-/// The format of a backup that is not encrypted.
-const FORMAT_PLAIN: u32 = 2;
-
-/// The format of one that also has no [large collections](super::collections).
+/// The oldest format that is read. It has neither encryption nor [large collections](super::collections).
 const FORMAT_MIN: u32 = 1;
 
 /// The description of one backup.
@@ -78,6 +75,8 @@ struct Envelope {
     format: u32,
     /// The encrypted manifest, in base64.
     age: Option<String>,
+    /// The hash of the public key that encrypted the manifest, for a reader that has no secret key.
+    key: Option<String>,
 }
 
 /// A manifest without its lists of files, so that thousands fit into memory.
@@ -178,14 +177,6 @@ impl Manifest {
         self.index.iter().flat_map(|index| &index.packs)
     }
 
-    /// Returns the manifest with the lowest format that has all features that the backup uses, so that earlier releases
-    /// restore the backup if they can.
-    pub fn in_lowest_format(self) -> Self {
-        let has_collections = self.layers.iter().any(|layer| !layer.collections.is_empty());
-        let plain = if has_collections { FORMAT_PLAIN } else { FORMAT_MIN };
-        Self { format: if self.recipient.is_some() { FORMAT } else { plain }, ..self }
-    }
-
     /// Returns the earliest time that is certainly after the backup's snapshot.
     pub fn instant(&self) -> SystemTime {
         let next_second = || humantime::parse_rfc3339(&self.begun).unwrap_or(UNIX_EPOCH) + Duration::from_secs(1);
@@ -196,7 +187,8 @@ impl Manifest {
         let mut json = serde_json::to_string(self).expect("its keys are texts");
         if !identities.is_empty() {
             let age = Some(BASE64_STANDARD.encode(identities.encrypt(json.into_bytes())));
-            json = serde_json::to_string(&Envelope { format: FORMAT, age }).expect("its keys are texts");
+            json = serde_json::to_string(&Envelope { format: FORMAT, age, key: identities.fingerprint() })
+                .expect("its keys are texts");
         }
         format!("{json}\n\"{}\"\n", hash(json.as_bytes())).into()
     }
@@ -206,9 +198,12 @@ impl Manifest {
         let parts = std::str::from_utf8(bytes).ok().and_then(|text| text.trim_end().rsplit_once('\n'));
         let (json, _) =
             parts.filter(|(json, sum)| hash(json.as_bytes()) == sum.trim_matches('"')).ok_or_else(damaged)?;
-        let Envelope { format, age } = serde_json::from_str(json).ok().ok_or_else(damaged)?;
+        let Envelope { format, age, key } = serde_json::from_str(json).ok().ok_or_else(damaged)?;
         if !(FORMAT_MIN..=FORMAT).contains(&format) {
             return Err(ArchiveError::OtherFormat { file: file.to_owned(), found: format });
+        }
+        if identities.is_write_only() && key.is_some() && key != identities.fingerprint() {
+            return Err(ArchiveError::OtherPublicKey(file.to_owned()));
         }
         let decrypt = |text| identities.decrypt(file, &BASE64_STANDARD.decode(text).ok().ok_or_else(damaged)?);
         let plain = age.map(decrypt).transpose()?;

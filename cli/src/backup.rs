@@ -126,6 +126,8 @@ enum BackupError {
          --identity or QUORATE_BACKUP_IDENTITY"
     )]
     KeyForFile,
+    #[error("a public key only makes backups; to read or prune them, name the file with the secret key in --identity")]
+    PublicKey,
     #[error("no backup is from {0} or before; `quorate backup list` shows their times")]
     NoneSoOld(String),
     #[error(

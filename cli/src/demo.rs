@@ -21,7 +21,6 @@ mod complete;
 pub(crate) mod geography;
 mod held;
 mod input;
-mod manual;
 mod members;
 mod regions;
 mod shell;

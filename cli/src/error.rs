@@ -155,7 +155,11 @@ pub(crate) fn exit_of(error: &quorate_client::Error) -> Exit {
 
 impl From<&ConfigError> for FindingFields {
     fn from(error: &ConfigError) -> Self {
-        Self { origin: error.origin.to_string(), problem: quorate_text::shortened(&error.problem), help: error.help() }
+        Self {
+            origin: error.origin.to_string(),
+            problem: quorate_config::shortened(&error.problem),
+            help: error.help(),
+        }
     }
 }
 

@@ -16,6 +16,7 @@ mod survey;
 mod target;
 mod tls;
 
+use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
@@ -31,7 +32,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use self::key::Problem;
 use self::report::Report;
 use self::source::{Server, Source};
-use self::survey::Survey;
+use self::survey::{Shard, Survey};
 use self::target::Target;
 use crate::args::globals::{Globals, connect};
 use crate::bulk::put::Putter;
@@ -115,6 +116,11 @@ enum Refused {
     Quorate,
     #[error("the source is a replica that has lost its master, so its keys may be stale; name the master")]
     StaleReplica,
+    #[error(
+        "the source is moving a slot between its shards, so keys would be missed; nothing was copied. Let it finish, \
+         or mend it with `valkey-cli --cluster fix`"
+    )]
+    Resharding,
 }
 
 /// Runs `import`.
@@ -123,7 +129,7 @@ pub(crate) async fn run(command: Import, globals: &Globals) -> Result<Exit, CliE
     let mut source = Source::new(&server);
     let survey = Survey::of(&mut source)?;
     let others = survey.other_shards.iter().filter(|_| command.shards == Some(Shards::All));
-    let others = others.map(|address| server.shard(address)).collect::<Result<Vec<_>, _>>()?;
+    let others = others.map(|shard| server.shard(shard)).collect::<Result<Vec<_>, _>>()?;
     let surveys = others.iter().map(|shard| Survey::of(&mut Source::new(shard))).collect::<Result<Vec<_>, _>>()?;
     let is_empty = survey.keys == 0 && surveys.iter().all(|it| it.keys == 0);
     let client = connect(globals, Some(Outcome::NotApplied)).await?;
@@ -143,18 +149,23 @@ pub(crate) async fn run(command: Import, globals: &Globals) -> Result<Exit, CliE
         stop: CancellationToken::new(),
     };
     let report = Report::new(server.to_string(), command.bucket.to_string(), command.dry_run);
-    survey.not_taken.iter().for_each(|(reason, text)| report.name(None, reason, text));
-    for address in survey.other_shards.iter().filter(|_| command.shards.is_none()) {
+    let not_taken = BTreeSet::from_iter(surveys.iter().chain([&survey]).flat_map(|it| &it.not_taken));
+    not_taken.into_iter().for_each(|(reason, text)| report.name(None, reason, text));
+    for Shard { address, .. } in survey.other_shards.iter().filter(|it| it.has_slots && command.shards.is_none()) {
         report.name(None, "shard", &format!("the shard at {address}; give --shards all, or --shards this for each"));
     }
     let (existing, is_dry_run, runtime) = (command.existing, command.dry_run, Handle::current());
     let mut target = Target { putter, bucket, existing, is_dry_run, runtime, survey, report };
     let ended = tokio::task::block_in_place(|| {
         passes(&target, &mut source, command.concurrency)?;
-        others.iter().zip(surveys).try_for_each(|(shard, survey)| {
-            target.survey = survey;
-            passes(&target, &mut Source::new(shard), command.concurrency)
-        })
+        let mut done = Vec::new();
+        for (shard, survey) in others.iter().zip(surveys) {
+            done.push(std::mem::replace(&mut target.survey, survey));
+            passes(&target, &mut Source::new(shard), command.concurrency)?;
+        }
+        // A key that has moved to a shard that was done is in no pass.
+        let mut shards = [&server].into_iter().chain(&others).zip(done.iter().chain([&target.survey]));
+        Ok::<_, CliError>(shards.try_for_each(|(shard, survey)| survey.check_slots(&mut Source::new(shard)))?)
     });
     client.close().await;
     target.report.print(ended.err(), globals.output)

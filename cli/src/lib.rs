@@ -49,6 +49,7 @@ mod compare;
 mod demo;
 mod error;
 mod import;
+mod input;
 mod kv;
 mod membership;
 mod output;

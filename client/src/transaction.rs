@@ -187,6 +187,12 @@ impl Transaction {
         self.modify(key, Function::Increment(by))
     }
 
+    /// Adds to a number, and has the key expire after `ttl` unless it has an expiry.
+    pub fn incr_for(&mut self, key: impl AsRef<[u8]>, by: i64, ttl: Duration) -> &mut Self {
+        self.incr(&key, by).commit.set_expiry(key, Expiry::AfterFirstCount(ttl));
+        self
+    }
+
     /// Appends to a value.
     pub fn append(&mut self, key: impl AsRef<[u8]>, tail: impl IntoBytes) -> &mut Self {
         self.modify(key, Function::Append(tail.into_bytes()))

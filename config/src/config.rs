@@ -70,7 +70,7 @@ impl Config {
         let mut errors = Vec::new();
         let root = merge_sources(&sources, &mut errors);
         let Sources { file, .. } = sources;
-        if errors.iter().any(|error| matches!(error.problem, Problem::Syntax { .. } | Problem::Lookalike(_))) {
+        if errors.iter().any(|error| matches!(error.problem, Problem::Syntax { .. } | Problem::NotAscii(_))) {
             return Err(ConfigErrors::new(errors, file));
         }
         let origin = file.as_ref().map_or(Origin::Default, |file| Origin::File(file.beginning()));
@@ -166,6 +166,7 @@ impl Config {
             (self.cluster.secret != other.cluster.secret).then_some("cluster.secret"),
             (self.trace.endpoint != other.trace.endpoint).then_some("trace.endpoint"),
             (self.trace.headers != other.trace.headers).then_some("trace.headers"),
+            (self.trace.timeout != other.trace.timeout).then_some("trace.timeout"),
         ];
         ours.symmetric_difference(&theirs)
             .map(|(path, _)| *path)

@@ -14,11 +14,11 @@ use std::{fmt, io};
 use quorate_protocol::api::bucket::{BucketName, InvalidBucket};
 use quorate_protocol::{BucketId, InvalidLevel};
 use quorate_ring::{NODES_MAX, NodeId, REPLICAS_MAX, Region};
-use quorate_text::{Lookalike, shortened};
 
 use crate::address::Address;
 use crate::layer::{ENVIRONMENT_PREFIX, Item, Shape};
 use crate::origin::{Origin, SourceFile, mask_logins};
+use crate::text::shortened;
 
 /// The most errors that are reported. A file with more is probably no configuration.
 pub(crate) const ERRORS_MAX: usize = 20;
@@ -58,9 +58,9 @@ pub enum Problem {
     /// The file is not TOML.
     #[error("not valid TOML: {}", error.message())]
     Syntax { error: toml::de::Error },
-    /// The file is not TOML, because of a character that looks like one of TOML.
-    #[error("not valid TOML: here is {0}")]
-    Lookalike(Lookalike),
+    /// The file is not TOML, because of a character that may look like one of TOML.
+    #[error("not valid TOML: U+{:04X} is not ASCII", u32::from(*.0))]
+    NotAscii(char),
     /// A `--set` argument or variable name from which no key can be read.
     #[error("names no key and value")]
     MalformedOverride,
@@ -216,7 +216,7 @@ impl Problem {
                  behind #"
                     .to_owned()
             }
-            Self::Lookalike(_) => "type it again in plain ASCII; web pages and word processors bring these".to_owned(),
+            Self::NotAscii(_) => "type a no-break space or a typographic quote again in plain ASCII".to_owned(),
             Self::MalformedOverride => {
                 format!("write --set section.key=value, or {ENVIRONMENT_PREFIX}SECTION__KEY=value in the environment")
             }

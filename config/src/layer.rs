@@ -12,7 +12,6 @@
 
 use std::collections::BTreeMap;
 
-use quorate_text::Lookalike;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -110,10 +109,10 @@ fn read_file(file: &SourceFile, errors: &mut Vec<ConfigError>) -> Table {
             continue;
         }
         error.set_input(None); // its own rendering would quote the text, secrets included
-        let start = line_ends[..line].last().map_or(0, |end| end + 1);
-        let (span, problem) = match file.text[start..].lines().next().and_then(Lookalike::find) {
-            Some((at, found)) => (start + at..start + at + found.character.len_utf8(), Problem::Lookalike(found)),
-            None => (span, Problem::Syntax { error }),
+        let marked = file.text.get(span.start..span.end.max(file.text.ceil_char_boundary(span.start + 1)));
+        let problem = match marked.unwrap_or_default().chars().find(|it| !it.is_ascii() && !it.is_alphanumeric()) {
+            Some(character) => Problem::NotAscii(character),
+            None => Problem::Syntax { error },
         };
         errors.push(ConfigError { origin: origin(span), problem });
     }

@@ -43,6 +43,7 @@ mod reader;
 mod replicas;
 mod setting;
 mod store;
+mod text;
 mod tls;
 mod warning;
 
@@ -61,5 +62,6 @@ pub use node::Node;
 pub use origin::{FileSpan, Origin, SourceFile};
 pub use peer::Peer;
 pub use store::Store;
+pub use text::{read_text, shortened};
 pub use tls::Tls;
 pub use warning::Warning;

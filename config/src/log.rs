@@ -34,16 +34,7 @@ pub enum LogFormat {
 /// silences the log; and it knows rules about spans and fields. Here the first is refused, and the second left to
 /// `RUST_LOG`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogFilter {
-    rules: Vec<Rule>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Rule {
-    /// The module that the rule applies to. `None` stands for all modules.
-    module: Option<String>,
-    level: &'static str,
-}
+pub struct LogFilter(String);
 
 /// How much is logged, from nothing to everything.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
@@ -83,9 +74,7 @@ impl fmt::Display for LogFormat {
 
 impl Default for LogFilter {
     fn default() -> Self {
-        let everything = Rule { module: None, level: "info" };
-        let every_call = Rule { module: Some("tarpc".to_owned()), level: "off" };
-        Self { rules: vec![everything, every_call] }
+        Self("info,tarpc=off".to_owned())
     }
 }
 
@@ -93,33 +82,18 @@ impl FromStr for LogFilter {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let rules = text.split(',').map(|rule| Rule::read(rule.trim()).ok_or(()));
-        Ok(Self { rules: rules.collect::<Result<_, _>>()? })
+        let rule = |rule: &str| match Vec::from_iter(rule.split('=').map(str::trim))[..] {
+            [level] if LEVELS.contains(&level) => Ok(level.to_owned()),
+            [module, level] if is_module(module) && LEVELS.contains(&level) => Ok(format!("{module}={level}")),
+            _ => Err(()),
+        };
+        Ok(Self(text.split(',').map(rule).collect::<Result<Vec<_>, _>>()?.join(",")))
     }
 }
 
 impl fmt::Display for LogFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, Rule { module, level }) in self.rules.iter().enumerate() {
-            let comma = if index == 0 { "" } else { "," };
-            match module {
-                Some(module) => write!(f, "{comma}{module}={level}")?,
-                None => write!(f, "{comma}{level}")?,
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Rule {
-    fn read(text: &str) -> Option<Self> {
-        let (module, level) = match text.split_once('=') {
-            Some((module, level)) => (Some(module.trim_end()), level.trim_start()),
-            None => (None, text),
-        };
-        let level = LEVELS.into_iter().find(|known| *known == level)?;
-        let sound = module.is_none_or(is_module);
-        sound.then(|| Self { module: module.map(str::to_owned), level })
+        f.write_str(&self.0)
     }
 }
 

@@ -26,6 +26,8 @@ pub struct Trace {
     pub endpoint: Option<Endpoint>,
     /// `trace.headers`: sent with each batch, such as a key. Default: those of OpenTelemetry's variables.
     pub headers: Option<Headers>,
+    /// `trace.timeout`: how long the collector has to take a batch, with all retries.
+    pub timeout: Duration,
     /// `trace.sample`: the share of requests that is traced, of those without a `traceparent`.
     pub sample: f64,
 }
@@ -57,7 +59,8 @@ impl Trace {
         let mut table = decoder.table("trace", "[trace]", subtable);
         let endpoint = table.key("endpoint").or_unset("nothing is traced");
         let headers = table.key("headers").or_unset("those of OTEL_EXPORTER_OTLP_HEADERS");
-        let trace = Self { endpoint, headers, sample: table.key("sample").within(0.0, 1.0).or(0.001) };
+        let timeout = table.key("timeout").within(MILLISECOND, HOUR).or(10_000 * MILLISECOND);
+        let trace = Self { endpoint, headers, timeout, sample: table.key("sample").within(0.0, 1.0).or(0.001) };
         table.finish();
         trace
     }

@@ -7,8 +7,6 @@ use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use quorate_text::{Limits, Lookalike};
-
 use crate::error::ReadError;
 
 /// A configuration file that has been read: its name and its text.
@@ -56,10 +54,9 @@ impl SourceFile {
     /// Reads the file at `path`. This is the only I/O of this crate.
     ///
     /// # Errors
-    /// [`ReadError`] if the file cannot be read as text, or is beyond [`Limits::SMALL_FILE`].
+    /// [`ReadError`] if the file cannot be read as text, or is larger than 1 MiB.
     pub fn read(path: &Path) -> Result<Self, ReadError> {
-        let text = quorate_text::read_to_string(path, Limits::SMALL_FILE)
-            .map_err(|source| ReadError { path: path.to_owned(), source })?;
+        let text = crate::read_text(path, 1).map_err(|source| ReadError { path: path.to_owned(), source })?;
         Ok(Self { path: path.to_owned(), text })
     }
 
@@ -133,8 +130,7 @@ fn value_of(text: &str, word: &str) -> Option<usize> {
         let behind = text[at + word.len()..].split(word).next()?;
         // Also matches a misspelt key such as `secrets`.
         let behind_word = behind.trim_start_matches(|c: char| c.is_alphanumeric() || "_-".contains(c));
-        let trimmed =
-            behind_word.trim_start_matches(|c| " \t\"'".contains(c) || (c != '＝' && Lookalike::of(c).is_some()));
+        let trimmed = behind_word.trim_start_matches(|c: char| " \t\"'".contains(c) || (c != '＝' && !c.is_ascii()));
         trimmed.strip_prefix(['=', '＝']).map(|value| at + word.len() + behind.len() - value.len())
     })
 }

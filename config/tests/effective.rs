@@ -136,6 +136,7 @@ fn every_line_says_who_decided_it() {
     [trace]
     # endpoint is not set: nothing is traced                   # default
     # headers is not set: those of OTEL_EXPORTER_OTLP_HEADERS  # default
+    timeout = "10s"                                            # default
     sample = 0.001                                             # default
 
     [[bucket]]

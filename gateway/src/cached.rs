@@ -22,6 +22,11 @@ impl<T> Default for Cached<T> {
 }
 
 impl<T> Cached<T> {
+    /// The last answer, however old, unless a new one is being asked for.
+    pub(crate) fn last(&self) -> Option<Arc<T>> {
+        self.0.try_lock().ok()?.as_ref().map(|(_, answer)| Arc::clone(answer))
+    }
+
     /// The last answer if it is fresh, otherwise a new one.
     pub(crate) async fn or(&self, ask: impl Future<Output = T>) -> Arc<T> {
         let mut last = self.0.lock().await;

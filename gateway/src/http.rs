@@ -13,6 +13,7 @@ mod change;
 mod client_id;
 mod cluster;
 mod command;
+mod condition;
 mod connection;
 mod delivery;
 mod entries;
@@ -52,6 +53,7 @@ use crate::pace::Pace;
 use crate::{Bound, console};
 use problem::{Everywhere, Problem};
 
+pub use json::compact;
 pub(crate) use json::text_or_base64;
 pub use request::read_any_request;
 

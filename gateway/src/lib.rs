@@ -42,7 +42,7 @@ use quorate_rpc::net::{self, Network};
 use quorate_server::{Running, ServeError};
 
 pub use harness::{Bug, Harness, Threads};
-pub use http::read_any_request;
+pub use http::{compact, read_any_request};
 pub use redis::{CallError, Said, call, is_collection_command, run_any_commands};
 pub use region_links::{RegionLink, region_links};
 pub use safety::SafetyFields;

@@ -12,6 +12,12 @@ const PREFIX: &str = "s1.";
 /// Most keys of a token in a request. Proxies limit a header to a few kilobytes.
 const KEYS_MAX: usize = 32;
 
+/// Most bytes of a token in an answer of HTTP. By default, nginx takes 4 KiB for all headers of an answer.
+const BYTES_MAX: usize = 3_500;
+
+/// The bytes of a key's line in a session, beside the key, if the key has few writers.
+const LINE_BYTES: usize = 100;
+
 /// `new`, or the text of a session in base64url.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionToken(pub(crate) Session);
@@ -20,6 +26,11 @@ impl SessionToken {
     /// The bucket, with operations that belong to this session.
     pub(crate) fn enter(bucket: Bucket, token: &Self) -> Bucket {
         bucket.session(&token.0)
+    }
+
+    /// Whether the token stays small enough with this further key. A token for one key always does.
+    pub(crate) fn has_room_for(&self, key: &[u8]) -> bool {
+        self.0.len() <= 1 || (self.0.to_string().len() + key.escape_ascii().count() + LINE_BYTES) * 4 / 3 <= BYTES_MAX
     }
 }
 

@@ -4,9 +4,12 @@ A resolver runs here, in the caller's thread or task. The Rust runtime never cal
 """
 
 import json
+import re
+import secrets
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Any, Literal, Self, TypeAlias
+from decimal import Decimal
+from typing import Any, ClassVar, Literal, Self, TypeAlias
 
 from . import _native
 from ._modes import In, Key, Out, Value
@@ -14,6 +17,34 @@ from .errors import NotApplied
 
 Merge: TypeAlias = Callable[[list[Out]], In]
 Resolver: TypeAlias = Literal["newest"] | Merge[Out, In]
+
+# A float holds any number of 15 digits, unless its exponent is extreme.
+_MAY_ROUND = re.compile(r"[\d.]{17}|\d[eE][-+]?\d{3}")
+_MARK = secrets.token_hex(16)
+
+
+class _Digits(float):
+    """A number of JSON that a float cannot hold. It counts as the nearest float, and is written back as it was read."""
+
+    exists: ClassVar[bool] = False
+    text: str
+
+
+def _number(text: str) -> float:
+    if Decimal(repr(nearest := float(text))) == Decimal(text):
+        return nearest
+    number = _Digits(text)
+    number.text, _Digits.exists = text, True
+    return number
+
+
+def _marked(value: Any) -> Any:
+    """Puts a marked text in place of each `_Digits`, because `json` cannot be told how to write a float."""
+    if isinstance(value, dict):
+        return {name: _marked(part) for name, part in value.items()}
+    if isinstance(value, list | tuple):
+        return [_marked(part) for part in value]
+    return _MARK + value.text if isinstance(value, _Digits) else value
 
 
 @dataclass(frozen=True)
@@ -48,7 +79,9 @@ class Codec:
 
     def encode(self, value: Any) -> Value:
         if self.is_json:
-            return json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+            marked = _marked(value) if _Digits.exists else value
+            text = json.dumps(marked, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+            return re.sub(f'"{_MARK}([^"]*)"', r"\1", text) if _Digits.exists else text
         plain: Value = value  # The native module checks the type.
         return plain
 
@@ -65,8 +98,9 @@ class Codec:
         if stored is None or not self.is_json:
             return stored
         try:
-            return json.loads(stored.decode())
-        except ValueError as cause:
+            text = stored.decode()
+            return json.loads(text, parse_float=_number if _MAY_ROUND.search(text) else None)
+        except (ValueError, ArithmeticError) as cause:
             raise NotApplied(f"the value of {key!r} is no JSON: {cause}. not applied") from cause
 
     def decode_all(self, key: Key, values: list[bytes]) -> list[Any]:

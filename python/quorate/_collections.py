@@ -250,9 +250,9 @@ class Log(_Typed[Mode]):
         return int(await self._run("push", [entry, *more], once=idempotency_key))
 
     @operation
-    async def trim(self, before: int) -> None:
-        """Drops the entries before a position."""
-        await self._run("trim", before)
+    async def trim(self, before: int, *, force: bool = False) -> None:
+        """Drops the entries before a position. Without `force`, refuses to drop what a consumer has not processed."""
+        await self._run("force_trim" if force else "trim", before)
 
     @operation
     async def read(self, start: int = 0) -> list[tuple[int, bytes]]:

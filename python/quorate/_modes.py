@@ -6,6 +6,7 @@ Each operation is written once, as a coroutine. In blocking mode no `await` in i
 import asyncio
 import functools
 import inspect
+import select
 import sys
 import types
 import weakref
@@ -43,7 +44,18 @@ class Blocking:
 
     @staticmethod
     async def run(call: _native.Call[T]) -> T:
-        return call.wait()
+        if isinstance(select.select, types.BuiltinFunctionType):
+            return call.wait()
+        # gevent or eventlet has replaced `select`. Waiting in it lets the other greenlets run.
+        completions = _native.Completions()
+        try:
+            call.start(completions, 0)
+            while not completions.take():
+                select.select([completions], [], [])
+            return call.result()
+        except BaseException:
+            call.cancel()
+            raise
 
 
 class Async:

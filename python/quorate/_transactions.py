@@ -43,9 +43,9 @@ class _Writer(Handle[Mode], ABC, Generic[Mode, In]):
     def incr(self, key: Key, by: int = 1, *, ttl: Time | None = None) -> Self:
         """Adds to a number. Other changes of the key conflict only if this transaction reads or checks it.
 
-        With `ttl`, the key gets that expiry anew. Without, the key keeps its expiry.
+        With `ttl`, the key gets that expiry unless it has one.
         """
-        return self._add_expiring(key, Change.incr(key, by), ttl)
+        return self._add(Change.incr(key, by, ttl))
 
     def expire(self, key: Key, ttl: Time) -> Self:
         """Makes a value or a collection expire `ttl` after the commit. Only a later put or delete replaces that."""
@@ -64,7 +64,7 @@ class _Writer(Handle[Mode], ABC, Generic[Mode, In]):
 
 class _PlainWriter(_Writer[Mode, Value]):
     def append(self, key: Key, tail: Value, *, ttl: Time | None = None) -> Self:
-        """Appends to a value. `ttl` works as in `incr`."""
+        """Appends to a value. With `ttl`, the key gets that expiry anew."""
         return self._add_expiring(key, Change.append(key, tail), ttl)
 
     def push(self, log: Key, entry: Value) -> Self:

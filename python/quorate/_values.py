@@ -223,7 +223,7 @@ class Values(Handle[Mode], Generic[Mode, In, Out]):
     ) -> int:
         """Adds to a number, and returns the sum. An absent key counts as 0. Linearizable.
 
-        With `ttl`, the key gets that expiry anew. Without, the key keeps its expiry.
+        With `ttl`, the key gets that expiry unless it has one, so the count begins anew after that time.
         """
         return await self._mode.run(self._bucket.incr(key, by, ttl, (op_id, idempotency_key)))
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::try_unfold;
-use futures::{TryFutureExt, TryStreamExt};
+use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
@@ -320,7 +320,7 @@ impl Bucket {
     }
 
     fn watch(&self, key: Data, is_prefix: bool, resume: Option<&Session>, report_outages: bool) -> PyResult<Call> {
-        let resume = resume.map(Session::shared).transpose()?;
+        let (resume, closed) = (resume.map(Session::shared).transpose()?, self.connection.closed());
         self.call(move |bucket| async move {
             let watch = if is_prefix { bucket.watch_prefix(key.0) } else { bucket.watch(key.0) };
             let watch = if report_outages { watch.report_outages() } else { watch }.host(Tasks);
@@ -328,7 +328,7 @@ impl Bucket {
                 if let Update::Key(read) = update { Watched::Key(Read(read)) } else { Watched::UpToDate(true) }
             });
             // The session counts an update as seen once it is taken from the watch.
-            Ok(Stream::new(reads, 1))
+            Ok(Stream::new(reads.take_until(closed), 1))
         })
     }
 
@@ -340,11 +340,12 @@ impl Bucket {
         skip_existing: bool,
         report_outages: bool,
     ) -> PyResult<Call> {
+        let closed = self.connection.closed();
         self.call(move |bucket| async move {
             let feed = bucket.feed().prefix(prefix.0).share(share.0).with(cursor, |it, cursor| it.after(cursor.0));
             let feed = if skip_existing { feed.skip_existing() } else { feed };
             let feed = if report_outages { feed.report_outages() } else { feed };
-            Ok(Stream::driven(feed.pages().map_ok(FeedPage), 0))
+            Ok(Stream::driven(feed.pages().map_ok(FeedPage).take_until(closed), 0))
         })
     }
 
@@ -355,6 +356,7 @@ impl Bucket {
     }
 
     fn follow(&self, log: Data, start: u64, report_outages: bool) -> PyResult<Call> {
+        let closed = self.connection.closed();
         self.call(move |bucket| async move {
             let follow = bucket.log(log.0).follow(start);
             let follow = if report_outages { follow.report_outages() } else { follow };
@@ -362,7 +364,7 @@ impl Bucket {
                 let entry = follow.next().await?;
                 Ok::<_, LogError>(Some(((entry.position, Data(entry.value)), follow)))
             });
-            Ok(Stream::driven(entries, 0))
+            Ok(Stream::driven(entries.take_until(closed), 0))
         })
     }
 
@@ -375,11 +377,14 @@ impl Bucket {
         holder: Option<Data>,
         permits: Option<NonZeroU16>,
     ) -> PyResult<Call> {
-        let releases = Runtime::get(py)?.releases();
+        let (releases, closed) = (Runtime::get(py)?.releases(), self.connection.closed());
         self.call(move |bucket| async move {
             let lock = bucket.lock(name.0).ttl(ttl.0).with(wait, |it, wait| it.wait_at_most(wait.0));
             let lock = lock.with(holder, |it, holder| it.holder(holder.0)).with(permits, quorate_client::Lock::permits);
-            Lease::take(lock, releases).await
+            tokio::select! {
+                lease = Lease::take(lock, releases) => lease,
+                () = closed => Err(Failure::new("NotApplied", "the client was closed while it waited for the lock")),
+            }
         })
     }
 

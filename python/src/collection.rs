@@ -100,6 +100,7 @@ commands! { it:
 
     log.push(entries: Vec<Data>) => it.push_all(each(entries, |entry| entry.0)).await?,
     log.trim(before: u64) => it.trim(before).await?,
+    log.force_trim(before: u64) => it.force_trim(before).await?,
     log.read(start: u64) => each(it.read(start).await?, |entry| (entry.position, Data(entry.value))),
 }
 

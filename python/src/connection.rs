@@ -7,6 +7,7 @@ use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use quorate_client::{Client, ClientBuilder, Region, Zone};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use crate::arguments::{Parsed, Time, With};
 use crate::error::Failure;
@@ -18,7 +19,7 @@ pub(crate) type Connecting = Shared<BoxFuture<'static, Result<Client, Failure>>>
 pub(crate) struct Connection {
     builder: ClientBuilder,
     /// Locked only under the GIL, so never during a fork.
-    current: Mutex<Option<PerProcess<Connecting>>>,
+    current: Mutex<Option<PerProcess<(Connecting, CancellationToken)>>>,
 }
 
 impl Connection {
@@ -41,20 +42,32 @@ impl Connection {
 
     /// The client of this process. After a failure it tries again.
     pub(crate) fn client(&self) -> Connecting {
+        self.current().0
+    }
+
+    /// Completes when the program closes the client that it has now.
+    pub(crate) fn closed(&self) -> WaitForCancellationFutureOwned {
+        self.current().1.cancelled_owned()
+    }
+
+    fn current(&self) -> (Connecting, CancellationToken) {
         let mut current = self.current.lock();
-        let usable = current.as_ref().and_then(PerProcess::own).filter(|it| !matches!(it.peek(), Some(Err(_))));
+        let usable = current.as_ref().and_then(PerProcess::own).filter(|it| !matches!(it.0.peek(), Some(Err(_))));
         usable.cloned().unwrap_or_else(|| {
             let builder = self.builder.clone();
             // A task of its own goes on if the operation that began it is cancelled.
             let connect = async { tokio::spawn(builder.connect()).await };
             let connecting = connect.map(|ended| Ok(ended.ok().ok_or_else(Failure::panicked)??)).boxed().shared();
-            *current = Some(PerProcess::new(connecting.clone()));
-            connecting
+            let new = (connecting, CancellationToken::new());
+            *current = Some(PerProcess::new(new.clone()));
+            new
         })
     }
 
-    /// Takes the client out, if this process has one.
+    /// Takes the client out, if this process has one, and ends its watches and its waits for locks.
     pub(crate) fn take(&self) -> Option<Client> {
-        self.current.lock().take()?.own()?.peek()?.clone().ok()
+        let (connecting, closed) = self.current.lock().take()?.own()?.clone();
+        closed.cancel();
+        connecting.peek()?.clone().ok()
     }
 }

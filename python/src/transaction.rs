@@ -31,7 +31,7 @@ enum Action {
     WriteFor(Body, Time),
     Expire(Time),
     Persist,
-    Incr(i64),
+    Incr(i64, Option<Time>),
     Append(Bytes),
     Push(Bytes),
 }
@@ -72,8 +72,8 @@ impl Change {
     }
 
     #[staticmethod]
-    fn incr(key: Data, by: i64) -> Self {
-        Self(key.0, Action::Incr(by))
+    fn incr(key: Data, by: i64, ttl: Option<Time>) -> Self {
+        Self(key.0, Action::Incr(by, ttl))
     }
 
     #[staticmethod]
@@ -99,7 +99,8 @@ pub(crate) fn commit(bucket: &Bucket, changes: Vec<(String, Change)>, idempotenc
             Action::WriteFor(body, ttl) => commit.write_for(key, body, ttl.0),
             Action::Expire(ttl) => commit.expire(key, ttl.0),
             Action::Persist => commit.persist(key),
-            Action::Incr(by) => commit.incr(key, by),
+            Action::Incr(by, None) => commit.incr(key, by),
+            Action::Incr(by, Some(ttl)) => commit.incr_for(key, by, ttl.0),
             Action::Append(tail) => commit.append(key, tail),
             Action::Push(entry) => commit.push(key, entry),
         }
@@ -252,7 +253,7 @@ async fn serve(transaction: &mut quorate_client::Transaction, tries: UnboundedSe
             }
             Some(Step::Change(bucket, Change(key, action))) => {
                 transaction.bucket(&bucket);
-                if matches!(action, Action::Incr(_) | Action::Append(_)) {
+                if matches!(action, Action::Incr(..) | Action::Append(_)) {
                     modified.insert((bucket, key.clone()));
                 }
                 match action {
@@ -260,7 +261,8 @@ async fn serve(transaction: &mut quorate_client::Transaction, tries: UnboundedSe
                     Action::WriteFor(body, ttl) => transaction.write(&key, body).expire(&key, ttl.0),
                     Action::Expire(ttl) => transaction.expire(key, ttl.0),
                     Action::Persist => transaction.persist(key),
-                    Action::Incr(by) => transaction.incr(key, by),
+                    Action::Incr(by, None) => transaction.incr(key, by),
+                    Action::Incr(by, Some(ttl)) => transaction.incr_for(key, by, ttl.0),
                     Action::Append(tail) => transaction.append(key, tail),
                     Action::Push(entry) => transaction.push(key, entry),
                     Action::Check(_) | Action::Get => unreachable!("only a commit has these"),

@@ -32,7 +32,10 @@ pub enum LoginRefusal {
         retry_after_ms: u64,
     },
     /// The certificate is sound, and counts for nothing.
-    #[error("the certificate is revoked, or its user or node is not there; `quorate user list` shows the users")]
+    #[error(
+        "the certificate is revoked, or its user or node is not there; `quorate user list` shows the users. A \
+         revocation also covers a new certificate whose start date lies before it"
+    )]
     Revoked,
     /// Only a node may act for another caller, and the caller does not hold that node's certificate.
     #[error("the caller does not hold the certificate of the node that it claims to be")]

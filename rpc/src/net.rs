@@ -34,6 +34,11 @@ pub trait Network: fmt::Debug + Send + Sync {
     /// When nobody accepts connections there.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>>;
 
+    /// Waits until new connections would have another certificate than those that are made now.
+    fn renewed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+
     /// Begins to accept connections at an address.
     ///
     /// # Errors

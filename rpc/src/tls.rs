@@ -8,6 +8,8 @@
 //!
 //! **Deliberately missing.** Earlier versions of TLS, and resumed sessions: each connection is checked anew.
 
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -38,11 +40,17 @@ pub const AUTHORITY_FILE: &str = "authority.pem";
 /// The file with the cluster's secret there.
 pub const SECRET_FILE: &str = "secret";
 
-/// How many seconds before its issue a certificate becomes valid, because clocks differ.
+/// The beginning of the name of an authority that `quorate cert` has made.
+pub const AUTHORITY_NAME: &str = "Quorate authority";
+
+/// How many seconds before its issue a certificate of `quorate cert` becomes valid, because clocks differ.
 pub const BACKDATED_S: u64 = 60;
 
 /// How often files are read again at most.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// The most bytes of a file of keys or certificates: enough for all the authorities that a system trusts.
+const PEM_BYTES_MAX: u64 = 16 << 20;
 
 /// The paths of the certificate files.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +84,7 @@ type Texts = (Vec<u8>, Option<Vec<u8>>);
 struct Loaded {
     client: Arc<ClientConfig>,
     server: Option<Arc<ServerConfig>>,
-    /// When this side's own certificate or the last authority expires, in seconds since 1970.
+    /// When the first certificate of this side's chain expires, with its authority, in seconds since 1970.
     expires_s: u64,
 }
 
@@ -129,7 +137,7 @@ impl Tls {
         Ok(Self { files, network, state: Mutex::new(state) })
     }
 
-    /// Returns when this side's own certificate or the authority expires, in seconds since 1970.
+    /// Returns when this side's own certificate or an authority above it expires, in seconds since 1970.
     pub fn expires_s(&self) -> u64 {
         self.current().expires_s
     }
@@ -186,6 +194,16 @@ impl Network for Tls {
         })
     }
 
+    fn renewed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let in_force = self.current().client;
+            while Arc::ptr_eq(&in_force, &self.current().client) {
+                // waits for: new files, of which nothing tells
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        })
+    }
+
     /// Listens at `address`. Accepted connections are not encrypted before [`Tls::accept`], because a slow handshake
     /// must hold up no other connection.
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
@@ -223,10 +241,7 @@ impl Files {
     }
 
     fn read(&self) -> Result<Texts, FileError> {
-        let read = |path: &PathBuf| {
-            quorate_text::read(path, quorate_text::Limits::SMALL_FILE)
-                .map_err(|error| FileError::of(path, error.into()))
-        };
+        let read = |path: &PathBuf| read_pem(path).map(Vec::from).map_err(|error| FileError::of(path, error.into()));
         Ok((read(&self.authority)?, self.certificate.as_ref().map(read).transpose()?))
     }
 
@@ -240,7 +255,7 @@ impl Files {
         let with_own = || {
             let chain = certificates(own)?;
             let key = PrivateKeyDer::from_pem_slice(own).or(Err(FileProblem::NoKey))?;
-            let expires_s = expires_s.min(validity(&chain[0]).ok_or(FileProblem::NoCertificate)?.1);
+            let expires_s = expires_s.min(chain_expires_s(&chain, &certificates(authority)?)?);
             let server = self.node.map(|node| server(node, roots, chain.clone(), key.clone_key())).transpose()?;
             Ok(Loaded { client: Arc::new(client.with_client_auth_cert(chain, key)?), server, expires_s })
         };
@@ -274,6 +289,18 @@ impl From<&rustls::Error> for TlsTrouble {
     }
 }
 
+/// Reads a file of keys or certificates: UTF-8, or UTF-16 with a byte-order mark. Comments may have any encoding.
+///
+/// # Errors
+/// The file cannot be read, or is too large.
+pub fn read_pem(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    if File::open(path)?.take(PEM_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > PEM_BYTES_MAX {
+        return Err(io::Error::other(format!("it is larger than the limit of {} MiB", PEM_BYTES_MAX >> 20)));
+    }
+    Ok(encoding_rs::UTF_8.decode(&bytes).0.replace("\r\n", "\n").replace('\r', "\n"))
+}
+
 /// The cryptography of all TLS in this program.
 #[must_use]
 #[expect(deprecated, reason = "ring has no post-quantum key exchange; the other provider takes minutes to compile")]
@@ -301,6 +328,18 @@ fn authorities(text: &[u8]) -> Result<(Arc<RootCertStore>, u64), FileProblem> {
         roots.add(certificate)?;
     }
     Ok((Arc::new(roots), expires_s))
+}
+
+/// Returns when a chain stops being valid: when one of its certificates expires, or the authority that has issued it.
+fn chain_expires_s(chain: &[CertificateDer<'_>], authorities: &[CertificateDer<'_>]) -> Result<u64, FileProblem> {
+    let issuer = |it| Some(parse_x509_certificate(it).ok()?.1.tbs_certificate.issuer.as_raw().to_vec());
+    let top = chain.last().and_then(|it| issuer(it));
+    let has_issued = |it: &&CertificateDer<'_>| {
+        parse_x509_certificate(it).is_ok_and(|(_, parsed)| Some(parsed.subject.as_raw()) == top.as_deref())
+    };
+    let root = authorities.iter().filter(has_issued).filter_map(validity).map(|(_, until)| until).max();
+    let ends = chain.iter().map(|it| Some(validity(it)?.1)).chain(root.map(Some));
+    ends.min().flatten().ok_or(FileProblem::NoCertificate)
 }
 
 /// Builds the configuration with which a node accepts connections. The node's own certificate is checked as others will
@@ -331,11 +370,13 @@ fn server(
     Ok(Arc::new(config))
 }
 
-/// Returns when a certificate was issued and when it expires, in seconds since 1970.
+/// Returns when a certificate was issued and when it expires, in seconds since 1970. Other authorities date their
+/// certificates back by anything from nothing to an hour, so the start date must do: a revocation then spares none.
 fn validity(certificate: &CertificateDer<'_>) -> Option<(u64, u64)> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
     let [from, until] = [parsed.validity.not_before, parsed.validity.not_after].map(|at| at.timestamp().try_into());
-    Some((from.unwrap_or(0) + BACKDATED_S, until.unwrap_or(0)))
+    let is_ours = parsed.issuer.iter_common_name().any(|it| it.as_str().is_ok_and(|it| it.starts_with(AUTHORITY_NAME)));
+    Some((from.unwrap_or(0) + if is_ours { BACKDATED_S } else { 0 }, until.unwrap_or(0)))
 }
 
 /// Returns the holder of a certificate, according to the certificate's common name.

@@ -16,11 +16,15 @@ pub(crate) mod operation;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwapOption;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+pub(crate) use opentelemetry::trace::SpanKind as Kind;
+use opentelemetry::trace::{SpanContext, Status, TraceFlags, TraceState};
+use opentelemetry::{InstrumentationScope, KeyValue};
+use opentelemetry_sdk::trace::{SpanData, SpanEvents, SpanLinks};
 use parking_lot::Mutex;
 use quorate_rpc::trace::TraceParent;
 use tarpc::trace::{Context, SamplingDecision};
@@ -63,50 +67,42 @@ impl Scope {
     }
 }
 
-/// OTLP's kinds of spans.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Kind {
-    Internal = 1,
-    Server = 2,
-    Client = 3,
-}
-
 /// A span of a trace, which is exported when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Span {
     pub(crate) ids: TraceParent,
     exporter: Arc<Exporter>,
-    record: Mutex<Record>,
-}
-
-#[derive(Clone, Debug)]
-struct Record {
-    /// The id of the parent span, or 0 for a root span.
-    parent: u64,
-    name: String,
-    kind: Kind,
-    began: SystemTime,
-    ended: Option<SystemTime>,
-    attributes: Vec<(&'static str, String)>,
-    has_failed: bool,
+    /// The span ends when it is dropped, unless its `end_time` is set before.
+    record: Mutex<SpanData>,
 }
 
 impl Span {
     fn new(exporter: Arc<Exporter>, parent: TraceParent, name: String, kind: Kind) -> Arc<Self> {
-        let record = Record {
-            parent: parent.span,
-            name,
-            kind,
-            began: SystemTime::now(),
-            ended: None,
+        let ids = TraceParent { span: rand::random::<u64>() | 1, ..parent };
+        let (trace, span) = (ids.trace.into(), ids.span.into());
+        let record = SpanData {
+            span_context: SpanContext::new(trace, span, TraceFlags::SAMPLED, false, TraceState::NONE),
+            parent_span_id: parent.span.into(),
+            parent_span_is_remote: kind == Kind::Server && parent.span != 0,
+            span_kind: kind,
+            name: name.into(),
+            start_time: SystemTime::now(),
+            end_time: UNIX_EPOCH,
             attributes: Vec::new(),
-            has_failed: false,
+            dropped_attributes_count: 0,
+            events: SpanEvents::default(),
+            links: SpanLinks::default(),
+            status: Status::Unset,
+            instrumentation_scope: InstrumentationScope::builder("quorate").build(),
         };
-        Arc::new(Self {
-            ids: TraceParent { span: rand::random::<u64>() | 1, ..parent },
-            exporter,
-            record: record.into(),
-        })
+        Arc::new(Self { ids, exporter, record: record.into() })
+    }
+
+    /// Says how the span's work has gone.
+    fn describe<const N: usize>(&self, has_failed: bool, attributes: [(&'static str, String); N]) {
+        let mut record = self.record.lock();
+        record.status = if has_failed { Status::error("") } else { Status::Unset };
+        record.attributes = attributes.map(|(key, value)| KeyValue::new(key, value)).into();
     }
 
     pub(crate) fn child(&self, name: impl Into<String>, kind: Kind) -> Arc<Self> {
@@ -121,16 +117,17 @@ impl Span {
 
     /// Ends the span of a request. A transaction still works in it afterwards.
     pub(crate) fn answered(&self, answered: &Answered<'_>, server: &Server) {
-        let (mut record, ended) = (self.record.lock(), Ended::of(answered.ending));
+        let ended = Ended::of(answered.ending);
         let bucket = server.node.layout().bucket_in(answered.detail.keyspace).map(|it| it.name.to_string());
-        (record.name, record.ended) = (OpLabel(answered.op).name().into(), Some(SystemTime::now()));
-        record.has_failed |= matches!(ended, Ended::NotApplied | Ended::Unknown);
-        record.attributes = vec![
+        let attributes = [
             ("db.namespace", bucket.unwrap_or_default()),
             ("quorate.level", answered.level.to_string()),
             ("quorate.outcome", ended.name().into()),
             ("quorate.explain", answered.phases()),
         ];
+        self.describe(matches!(ended, Ended::NotApplied | Ended::Unknown), attributes);
+        let mut record = self.record.lock();
+        (record.name, record.end_time) = (OpLabel(answered.op).name().into(), SystemTime::now());
     }
 
     /// Returns the trace context for a message to a peer.
@@ -145,9 +142,9 @@ impl Span {
 
 impl Drop for Span {
     fn drop(&mut self) {
-        let record = self.record.get_mut();
-        record.ended.get_or_insert_with(SystemTime::now);
-        self.exporter.send(self.ids, record.clone());
+        let record = self.record.get_mut().clone();
+        let end_time = if record.end_time == UNIX_EPOCH { SystemTime::now() } else { record.end_time };
+        self.exporter.send(SpanData { end_time, ..record });
     }
 }
 

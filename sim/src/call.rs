@@ -308,7 +308,9 @@ impl fmt::Display for Doing<'_> {
             }
             Change::Modify(Function::Increment(by)) => write!(f, "increment by {by}"),
             Change::Modify(Function::Append(tail)) => write!(f, "append {}", tail.escape_ascii()),
-            Change::Modify(Function::IncrementUntil(by, _)) => write!(f, "increment by {by}, and expire"),
+            Change::Modify(Function::IncrementUntil(by, _) | Function::IncrementWithin(by, _)) => {
+                write!(f, "increment by {by}, and expire")
+            }
             Change::Modify(Function::AppendUntil(tail, _)) => write!(f, "append {}, and expire", tail.escape_ascii()),
             Change::Modify(Function::SetIfGreater(than)) => write!(f, "set if greater {than}"),
             Change::Modify(Function::Expire(None)) => f.write_str("persist"),

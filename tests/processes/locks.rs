@@ -40,6 +40,20 @@ async fn a_holder_that_stood_still_overwrites_nothing() {
 }
 
 #[tokio::test]
+async fn a_command_ends_if_the_process_that_holds_its_lock_is_killed() {
+    let cluster = TestCluster::start(spec(1)).await;
+    // Only a grandchild that ignores SIGTERM keeps the pipe open.
+    let stubborn = "(trap '' TERM; echo held; exec sleep 600) & exec >&-; wait";
+    let mut holder = quorate(&["lock", "job", "--ttl", "6s", "--", "sh", "-c", stubborn]);
+    let mut holder = holder.env("QUORATE_CLUSTER", cluster.seeds()).stdout(Stdio::piped()).spawn().expect("it starts");
+    let mut said = BufReader::new(holder.stdout.take().expect("piped")).lines();
+    assert_eq!(said.next_line().await.expect("text").as_deref(), Some("held"));
+    holder.kill().await.expect("it runs");
+    let end = tokio::time::timeout(Duration::from_mins(1), said.next_line()).await;
+    assert_eq!(end.expect("the command goes on without the lock").expect("text"), None);
+}
+
+#[tokio::test]
 async fn a_command_runs_under_a_lock_and_ends_with_it() {
     let cluster = TestCluster::start(spec(3)).await;
     let lock = async |options: &[&str], command: &str| {

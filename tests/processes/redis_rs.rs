@@ -58,7 +58,7 @@ async fn redis_rs_leaves_a_node_that_is_cut_off() -> RedisResult<()> {
         };
         eventually(words, look).await;
     };
-    until_told("cluster_size:3").await;
+    until_told("cluster_known_nodes:3").await;
     let mut redis = ClusterClient::new([url])?.get_connection()?;
     (0..60).for_each(|key| assert_eq!(redis.incr(key, 1), Ok(1)));
     let [n1, n2, n3] = [1, 2, 3].map(NodeId);

@@ -40,7 +40,6 @@ const LEVELS: &[(&str, u8)] = &[
     ("quorate-rpc", 3),
     ("quorate-config", 3),
     ("quorate-node", 2),
-    ("quorate-text", 2),
     ("quorate-lua", 2),
     ("quorate-backup", 2),
     ("quorate-anti-entropy", 1),
@@ -92,7 +91,6 @@ const HOMES: &[(&str, &[&str], &str)] = &[
     ("prometheus-client", &["quorate-server", "quorate-cli"], "a registry per node, and one of the probe"),
     ("clap", &["quorate-cli"], "the command line is the topmost library"),
     ("miette", &["quorate-cli"], "libraries return typed errors"),
-    ("encoding_rs", &["quorate-text"], "text is decoded in one crate"),
     ("anyhow", &[], "errors are typed: thiserror"),
     ("bincode", &[], "abandoned: postcard"),
     ("openssl", &[], "rustls"),
@@ -342,6 +340,8 @@ fn the_graph_knows_the_workspace() {
     let server = graph.members().find(|package| package.name == "quorate-server").expect("a member");
     let shipped = graph.shipped(server);
     assert!(
-        shipped.contains_key("tokio") && shipped.contains_key("quorate-protocol") && !shipped.contains_key("proptest")
+        shipped.contains_key("tokio")
+            && shipped.contains_key("quorate-protocol")
+            && !shipped.contains_key("stateright")
     );
 }

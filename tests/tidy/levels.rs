@@ -9,9 +9,8 @@ use quorate_protocol::{Level, Scope};
 use super::tree::Violation;
 
 /// Each file with a list, and the levels that it leaves out or writes as a pattern.
-const LISTS: [(&str, &[&str]); 9] = [
+const LISTS: [(&str, &[&str]); 8] = [
     ("cli/src/demo/command.rs", &[]),
-    ("cli/src/demo/manual.rs", &[]),
     ("config/src/setting.rs", &["any"]),
     ("docs/manual/configuration.toml", &["any"]),
     ("docs/manual/levels.md", &[]),

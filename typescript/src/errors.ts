@@ -48,6 +48,15 @@ export class LockLost extends QuorateError {
   override name = "LockLost";
 }
 
+/** A count was applied, but a JavaScript number would round its result. */
+export class Inexact extends QuorateError {
+  override name = "Inexact";
+
+  constructor(readonly exact: bigint) {
+    super(`the operation was applied, but a number cannot hold its result ${exact}; the error has it in \`exact\``);
+  }
+}
+
 /** Some keys of a batch have failed. */
 export class BatchError<T = unknown> extends QuorateError {
   override name = "BatchError";

@@ -2,7 +2,7 @@
 export type * as api from "./api.js";
 export { Bucket, type BucketSettings, Client, type ClientOptions, type Committed } from "./client.js";
 export type { Hash, List, MemberSet, SortedSet } from "./collections.js";
-export { BatchError, Denied, Fenced, LockLost, LockTaken } from "./errors.js";
+export { BatchError, Denied, Fenced, Inexact, LockLost, LockTaken } from "./errors.js";
 export { Conflict, NotApplied, OutcomeUnknown, QuorateError, Siblings } from "./errors.js";
 export type { FeedEvent, FeedOptions, FeedPage } from "./feed.js";
 export type { Cas, Keys, Written } from "./keys.js";

@@ -126,7 +126,7 @@ export class Keys<In = Data, Out = string> {
     const kept = keptBy(read.siblings);
     const expiry = ttlMs === undefined ? { expiresMs: kept.expiresMs } : { ttlMs };
     const ofWrite = { ...ofRead, ...expiry, contentType: contentType ?? kept.contentType };
-    await this.#write(key, this.format.encode(merged), ofWrite, condition).catch(withoutRetry);
+    await this.#write(key, this.format.encode(merged, read.siblings), ofWrite, condition).catch(withoutRetry);
     return merged;
   }
 
@@ -178,7 +178,7 @@ export class Keys<In = Data, Out = string> {
 
   /**
    * Adds to a counter, linearizably and once, and returns the sum. No value counts as 0.
-   * Each call with `ttlMs` sets the expiry anew, and a call without keeps the expiry.
+   * `ttlMs` sets the expiry only if the key has none. A sum above 2^53 throws `Inexact`.
    */
   async incr(key: Data, by = 1, options: ChangeOptions & ExpiryOptions = {}): Promise<number> {
     return (await this.#words("command", "change", ["INCRBY", key, [whole(by)]], options)) as number;

@@ -1,6 +1,6 @@
 // Logs: entries in one order that all readers see.
 import type { LogPage } from "./api.js";
-import { fields, guard, number, whole, word } from "./arguments.js";
+import { boolean, fields, guard, number, whole, word } from "./arguments.js";
 import type { Word } from "./collections.js";
 import { NotApplied } from "./errors.js";
 import { signal } from "./options.js";
@@ -25,7 +25,11 @@ interface Requests {
 export class Log {
   static {
     guard(this.prototype, {
-      rejects: { push: { entry: word, "...more": word }, trim: { before: number }, read: { "from?": number } },
+      rejects: {
+        push: { entry: word, "...more": word },
+        trim: { before: number, "options?": fields({ force: boolean }) },
+        read: { "from?": number },
+      },
       throws: { follow: { "from?": number, "options?": fields({ signal }) } },
     });
   }
@@ -37,9 +41,9 @@ export class Log {
     return this.requests.change("push", [entry, ...more]);
   }
 
-  /** Drops the entries before a position. */
-  async trim(before: number): Promise<void> {
-    await this.requests.change("trim", [whole(before)]);
+  /** Drops the entries before a position. Without `force`, refuses to drop what a consumer has not processed. */
+  async trim(before: number, options: { force?: boolean } = {}): Promise<void> {
+    await this.requests.change("trim", options.force ? [whole(before), "force"] : [whole(before)]);
   }
 
   /** Some entries from a position on. None only at the end of the log. */

@@ -7,6 +7,8 @@ declare module "node:process" {
 declare module "node:child_process" {
   interface Emitter {
     on(event: string, listener: (value: unknown) => void): void;
+    ref(): void;
+    unref(): void;
   }
 
   export interface ChildProcess extends Emitter {

@@ -1,9 +1,9 @@
 // Nodes: their addresses, the login, which of them is asked now, and single HTTP exchanges.
 import type { NewClient, Problem } from "./api.js";
 import { callback, duration, fields, number, text } from "./arguments.js";
-import { Conflict, Denied, Fenced, NotApplied } from "./errors.js";
+import { Conflict, Denied, Fenced, Inexact, NotApplied } from "./errors.js";
 import { Greeting } from "./ids.js";
-import { toBase64, toText } from "./read.js";
+import { parseJson, toBase64, toText } from "./read.js";
 import { aborted, onAbort } from "./waiting.js";
 
 export interface ConnectOptions {
@@ -54,17 +54,39 @@ export class Answer {
     return this.response.headers.get(name) ?? undefined;
   }
 
+  /** The body. Reading a `result` or a `number` above 2^53 throws, since it would be rounded. */
   json<T>(): T {
-    return JSON.parse(toText(this.body)) as T;
+    const text = toText(this.body);
+    if (!/\d{16}/.test(text)) return JSON.parse(text) as T;
+    const rounded: [object, string, bigint][] = [];
+    const parsed = parseJson(text, (holder, name, source) => {
+      const isCount = (name === "result" || name === "number") && /^-?\d+$/.test(source);
+      if (isCount && !Number.isSafeInteger(Number(source))) rounded.push([holder, name, BigInt(source)]);
+    });
+    for (const [holder, name, exact] of rounded) {
+      const isTrial = this.response.url.includes("/v1/preview");
+      const error = isTrial ? new NotApplied(`a number cannot hold ${exact}. not applied`) : new Inexact(exact);
+      const get = () => {
+        throw error;
+      };
+      Object.defineProperty(holder, name, { get });
+    }
+    return parsed as T;
   }
 
   /** Throws if it is an error. An absent key and siblings are none. */
   checked(): this {
     const { ok, status, url } = this.response;
-    if (ok || this.header("quorate-context")) return this;
+    if (this.header("quorate-context") || (ok && isOfNode(this.response))) return this;
     if (this.header("content-type") === "application/problem+json") throw refusal(this.json());
-    throw new NotApplied(`${url} answered ${status}`, { retryable: status >= 500 });
+    const hint = status < 400 ? ", but not as a node does: a proxy may want a login" : "";
+    throw new NotApplied(`${url} answered ${status}${hint}`, { retryable: status >= 500 });
   }
+}
+
+/** A proxy may answer any request with a page of its own. A node marks each of its answers, and sends no HTML here. */
+export function isOfNode({ headers }: Response): boolean {
+  return headers.has("cross-origin-resource-policy") && !headers.get("content-type")?.startsWith("text/html");
 }
 
 export class Nodes {
@@ -150,7 +172,8 @@ export class Nodes {
     const all = headersOf({ ...headers, authorization: this.#authorization, traceparent: this.#traceparent?.() });
     // Some frameworks put a cache behind the global `fetch`.
     const init: RequestInit = { method, headers: all, body: body as BodyInit, signal, cache: "no-store" };
-    return (this.#fetch ?? fetch)(url + path, init);
+    // A node never redirects, and `fetch` would turn a write into a read.
+    return (this.#fetch ?? fetch)(url + path, { ...init, redirect: "manual" });
   }
 }
 

@@ -21,7 +21,8 @@ export type Resolve<In = Data, Out = string> = "newest" | ((values: Out[], sibli
 
 /** How a handle writes and reads values. */
 export interface Format<In, Out> {
-  encode(value: In): Uint8Array;
+  /** `earlier` has the values from which this one was made. */
+  encode(value: In, earlier?: Sibling[]): Uint8Array;
   decode(bytes: Uint8Array): Out;
   contentType?: string;
   resolver?(siblings: Sibling[]): Uint8Array;
@@ -88,21 +89,46 @@ const [encoder, decoder] = [new TextEncoder(), new TextDecoder("utf-8", { ignore
 export const TEXT: Format<Data, string> = { encode: toBytes, decode: toText };
 
 export function jsonFormat<T>({ resolver }: Format<never, unknown>): Format<T, T> {
-  const encode = (value: T) => toBytes(toJson(value));
+  const encode = (value: T, earlier?: Sibling[]) => toBytes(toJson(value, earlier));
   const decode = (bytes: Uint8Array) => fromJson(toText(bytes)) as T;
   return { encode, decode, contentType: "application/json", resolver };
 }
 
-/** Refuses a whole number that JavaScript would round: an `update` would store the rounded one. */
+/** A number holds any 15 digits, unless its exponent is extreme. */
+const MAY_ROUND = /\d{16}|[\d.]{17}|\d[eE][-+]?\d{3}/;
+
+/** Parses JSON, and tells `onNumber` how each number was written. */
+export function parseJson(text: string, onNumber: (holder: object, name: string, source: string) => void): unknown {
+  return JSON.parse(text, function (this: object, name: string, value: unknown, context?: { source?: string }) {
+    if (typeof value === "number") onNumber(this, name, context?.source ?? String(value));
+    return value;
+  });
+}
+
+/** Refuses a whole number that JavaScript would round, such as an id. */
 function fromJson(text: string): unknown {
-  const value: unknown = JSON.parse(text);
-  const tokens = /\d{16}/.test(text) ? text.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|[-+.\deE]+/g) : [];
-  for (const [token] of tokens) {
-    if (/^-?\d{16,}$/.test(token) && Number(token).toLocaleString("en", { useGrouping: false }) !== token) {
-      throw new RangeError(`a number cannot hold ${token} exactly; read the value as text, without json()`);
+  if (!MAY_ROUND.test(text)) return JSON.parse(text);
+  return parseJson(text, (_holder, _name, source) => {
+    if (/^-?\d{16,}$/.test(source) && Number(source).toLocaleString("en", { useGrouping: false }) !== source) {
+      throw new RangeError(`a number cannot hold ${source} exactly; read the value as text, without json()`);
+    }
+  });
+}
+
+/** For each number of these values, the ways in which they have written it. None if no number was rounded. */
+function spellings(earlier: Sibling[]): Map<number, Set<string>> {
+  const [texts, all] = [earlier.map(({ bytes }) => toText(bytes)), new Map<number, Set<string>>()];
+  for (const text of texts.some((it) => MAY_ROUND.test(it)) ? texts : []) {
+    try {
+      parseJson(text, (_holder, _name, source) => {
+        const number = Number(source);
+        all.set(number, (all.get(number) ?? new Set<string>()).add(MAY_ROUND.test(source) ? source : String(number)));
+      });
+    } catch {
+      // A value that is no JSON has given the caller no number.
     }
   }
-  return value;
+  return all;
 }
 
 /** The format with this resolver, if one is given. */
@@ -110,12 +136,19 @@ export function resolving<In, Out>(format: Format<In, Out>, resolve?: Resolve<In
   if (!resolve) return format;
   if (resolve === "newest") return { ...format, resolver: (siblings) => (siblings.at(-1) as Sibling).bytes };
   const values = (siblings: Sibling[]) => siblings.map(({ bytes }) => format.decode(bytes));
-  return { ...format, resolver: (siblings) => format.encode(resolve(values(siblings), siblings)) };
+  return { ...format, resolver: (siblings) => format.encode(resolve(values(siblings), siblings), siblings) };
 }
 
-/** Refuses what `JSON.stringify` would change without a word, as it makes `{}` of a Map, and `null` of NaN. */
-export function toJson(value: unknown): string {
+/**
+ * Refuses what `JSON.stringify` would change without a word, as it makes `{}` of a Map, and `null` of NaN.
+ * A number that was rounded when it was read from an `earlier` value gets its digits back.
+ */
+export function toJson(value: unknown, earlier: Sibling[] = []): string {
+  const known = spellings(earlier);
   const checked = function (this: Record<string, unknown>, name: string, it: unknown) {
+    const [source, other] = (typeof it === "number" && known.get(it)) || [];
+    if (other) throw new NotApplied(`a number cannot tell ${source} from ${other}; change the value without json()`);
+    if (source) return (JSON as unknown as { rawJSON(text: string): unknown }).rawJSON(source);
     if (it === null && this[name] instanceof Date) throw new NotApplied("JSON cannot hold an invalid Date");
     const isLost = it instanceof Map || it instanceof Set || it instanceof Promise || ArrayBuffer.isView(it);
     const isOther = typeof it === "number" ? !Number.isFinite(it) : /function|symbol|bigint/.test(typeof it);

@@ -31,6 +31,7 @@ class Demo {
   readonly #lines: AsyncIterator<string>;
   readonly #ended: Promise<unknown>;
   #log = "";
+  #waiters = 0;
   #turn: Promise<unknown> = Promise.resolve();
 
   constructor(
@@ -64,14 +65,25 @@ class Demo {
       await this.#ended;
       throw new ClusterError(`the cluster has ended: ${this.#log}`);
     };
-    const answer = this.#turn.then(ask, ask);
+    const answer = this.#held(this.#turn.then(ask, ask));
     this.#turn = answer;
     return answer;
   }
 
   async end(): Promise<void> {
     this.#process.kill();
-    await this.#ended;
+    await this.#held(this.#ended);
+  }
+
+  /** The demo keeps this process alive only while somebody waits for it. So a test that misses `close()` ends. */
+  async #held<T>(waiting: Promise<T>): Promise<T> {
+    const handles = [this.#process, this.#process.stdin, this.#process.stdout, this.#process.stderr];
+    if (this.#waiters++ === 0) for (const handle of handles) handle.ref();
+    try {
+      return await waiting;
+    } finally {
+      if (--this.#waiters === 0) for (const handle of handles) handle.unref();
+    }
   }
 }
 

@@ -7,7 +7,7 @@ import type { Bucket } from "./client.js";
 import { type Commands, Hash, List, MemberSet, SortedSet, bytesOf, wordsOf } from "./collections.js";
 import { Conflict, NotApplied, outOfTime, withoutRetry } from "./errors.js";
 import { type ExpiryOptions, OF_EXPIRY, OF_VALUE, type ValueOptions, notAValue } from "./options.js";
-import { type Data, Read, toBase64, toBytes, toText } from "./read.js";
+import { type Data, Read, type Sibling, toBase64, toBytes, toText } from "./read.js";
 import { aborted, backoffMs, sleep } from "./waiting.js";
 
 /** How long a receipt stays. */
@@ -20,6 +20,8 @@ export const receiptOf = (text: string) => `idempotency:${text}`;
 interface State {
   limits(): { timeoutMs: number; signal?: AbortSignal };
   reads: Map<string, Promise<Read<unknown>>>;
+  /** The values that were read, by key. */
+  values: Map<string, Sibling[]>;
   /** By key. */
   checks: Map<string, Step>;
   /** Two reads of a key have found different versions. */
@@ -81,6 +83,7 @@ export class Transaction<In = Data, Out = string> {
     const first = async () => {
       const read = await this.keys.get(key, { level: "linearizable", ...limits() });
       this.#saw(key, read.token);
+      this.state.values.set(JSON.stringify(name), read.siblings);
       return read;
     };
     const read = reads.get(JSON.stringify(name)) ?? first();
@@ -122,7 +125,8 @@ export class Transaction<In = Data, Out = string> {
   }
 
   put(key: Data, value: In, { ttlMs, contentType = this.keys.format.contentType }: ValueOptions = {}): this {
-    return this.#put(key, this.keys.format.encode(value), { ttlMs, contentType });
+    const earlier = this.state.values.get(JSON.stringify(this.#name(key)));
+    return this.#put(key, this.keys.format.encode(value, earlier), { ttlMs, contentType });
   }
 
   delete(key: Data): this {
@@ -262,7 +266,8 @@ export async function transact<T, In, Out>(
   for (let conflicts = 0; ; conflicts++) {
     if (signal?.aborted) throw aborted(signal);
     const [began, turn] = [performance.now(), Promise.resolve()];
-    const state: State = { limits, reads: new Map(), checks: new Map(), writes: [], turn, calls: [], claims: 0 };
+    const seen = { reads: new Map(), values: new Map(), checks: new Map() };
+    const state: State = { limits, ...seen, writes: [], turn, calls: [], claims: 0 };
     const decided = (async () => decide(new Transaction(keys, state)))();
     const [{ status }] = await Promise.allSettled([decided]);
     state.hasEnded = true;

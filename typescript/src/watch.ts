@@ -4,7 +4,7 @@
 // reported, and reads the reported keys that the stream has left out: they were deleted meanwhile.
 import type { Item } from "./api.js";
 import { duration } from "./arguments.js";
-import { Answer, type Nodes, type Request, failure, refusal } from "./nodes.js";
+import { Answer, type Nodes, type Request, failure, isOfNode, refusal } from "./nodes.js";
 import type { Options } from "./options.js";
 import { type Format, type Read, readOf, toBase64 } from "./read.js";
 import { TIMEOUT_MS } from "./retry.js";
@@ -94,7 +94,7 @@ async function* events(nodes: Nodes, url: string, request: Request, signal?: Abo
   const forget = onAbort(signal, stop);
   try {
     const response = await probed(nodes.open(url, request, abort.signal));
-    if (!response.ok) (await probed(Answer.of(response))).checked();
+    if (!response.ok || !isOfNode(response)) (await probed(Answer.of(response))).checked();
     const [reader, decoder] = [response.body?.getReader(), new TextDecoder()];
     for (let rest = ""; ; ) {
       const piece = reader && (await probed(reader.read())).value;

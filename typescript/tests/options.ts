@@ -2,7 +2,7 @@
 // tests/e2e/clients/test_typescript.py runs it.
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type Bucket, Client, Fenced, NotApplied, OutcomeUnknown, Session, Siblings } from "quorate";
+import { type Bucket, Client, Fenced, Inexact, NotApplied, OutcomeUnknown, Session, Siblings } from "quorate";
 
 const urls = process.env.QUORATE_HTTP ?? "";
 const patient = { timeoutMs: 60_000, attemptTimeoutMs: 20_000 };
@@ -236,4 +236,37 @@ test("a refused connection proves nothing behind another fetch than that of Node
   };
   const client = new Client(urls, { ...patient, level: "linearizable", fetch: resending });
   assert.equal(await client.update("resent", ([value = "100"]) => `${Number(value) + 1}`), "101");
+});
+
+test("a sum above 2^53 is not rounded", async () => {
+  const big = 2n ** 60n;
+  await kv.put("big", String(big));
+  await kv.hash("bigs").set("next", String(big));
+  const sum = (exact: bigint) => (error: unknown) => error instanceof Inexact && error.exact === exact;
+  await assert.rejects(kv.incr("big"), sum(big + 1n));
+  await assert.rejects(kv.hash("bigs").incr("next"), sum(big + 1n));
+  const [counted] = await kv.commit([{ op: "incr", key: "big" }]);
+  assert.throws(() => counted?.number, sum(big + 2n));
+  await kv.transaction((tx) => void tx.incr("big"));
+  assert.equal((await kv.get("big")).value, String(big + 3n));
+});
+
+test("an update keeps the digits of the numbers that it does not change", async () => {
+  const stored = (visits: number) => `{"amounts":[1.000000000000000001,98765432109876.543,1e400],"visits":${visits}}`;
+  const json = kv.json<{ visits: number }>();
+  await kv.put("account", stored(5));
+  await json.update("account", ([old]) => ({ ...old, visits: 6 }));
+  assert.equal((await kv.get("account")).value, stored(6));
+  await json.transaction(async (tx) => void tx.put("account", { ...(await tx.get("account")), visits: 7 }));
+  assert.equal((await kv.get("account")).value, stored(7));
+  await kv.put("account", stored(1));
+  await assert.rejects(json.update("account", ([old]) => ({ ...old, visits: 1 })), /cannot tell/);
+});
+
+test("a trim spares what a consumer has not processed, unless it is forced", async () => {
+  await kv.log("trimmed").push("a", "b", "c");
+  await kv.put("trimmed/consumer/billing", "1");
+  await assert.rejects(kv.log("trimmed").trim(2), /billing.* from position 1 on/);
+  await kv.log("trimmed").trim(2, { force: true });
+  await assert.rejects(kv.log("trimmed").read(1), NotApplied);
 });

@@ -11,11 +11,13 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use quorate_protocol::admission::users::{InvalidUserName, UserName};
 use quorate_ring::NodeId;
-use quorate_rpc::tls::{AUTHORITY_FILE, BACKDATED_S, SECRET_FILE};
+use quorate_rpc::tls::{AUTHORITY_FILE, AUTHORITY_NAME, BACKDATED_S, SECRET_FILE};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use serde_json::json;
 use time::{Duration, OffsetDateTime};
 
@@ -67,6 +69,8 @@ enum CertError {
     NameTaken,
     #[error("{0} has an authority, and not its {AUTHORITY_KEY_FILE}: run the command where that is kept")]
     NoKey(PathBuf),
+    #[error("in {0}, {AUTHORITY_KEY_FILE} is the key of no authority in {AUTHORITY_FILE}; nothing was made")]
+    OtherKey(PathBuf),
     #[error("no certificate can be made")]
     Failed(#[from] rcgen::Error),
 }
@@ -143,26 +147,32 @@ fn named(name: &str, life: Duration, hosts: Vec<String>) -> Result<CertificatePa
 /// Makes an authority. Returns its key and its certificate.
 fn new_authority() -> Result<(String, String), CertError> {
     // Two authorities are trusted side by side while one replaces the other.
-    let name = format!("Quorate authority {:08x}", rand::random::<u32>());
+    let name = format!("{AUTHORITY_NAME} {:08x}", rand::random::<u32>());
     let (key, mut params) = (KeyPair::generate()?, named(&name, AUTHORITY_LIFE, Vec::new())?);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     Ok((key.serialize_pem(), params.self_signed(&key)?.pem()))
 }
 
-/// Loads the first authority in the authority file.
+/// Loads the authority whose key is in the directory. Its file has several while one replaces another.
 fn authority(directory: &Path) -> Result<Issuer<'static, KeyPair>, CliError> {
     if !directory.join(AUTHORITY_KEY_FILE).exists() {
         return Err(CliError::usage(CertError::NoKey(directory.to_owned())));
     }
     let read = |name| {
         let path = directory.join(name);
-        quorate_text::read_to_string(&path, quorate_text::Limits::SMALL_FILE)
-            .map_err(|source| CliError::Unreadable { path, source })
+        quorate_rpc::tls::read_pem(&path).map_err(|source| CliError::Unreadable { path, source })
     };
     let (key, certificate) = (read(AUTHORITY_KEY_FILE)?, read(AUTHORITY_FILE)?);
-    let issuer = KeyPair::from_pem(&key).and_then(|key| Issuer::from_ca_cert_pem(&certificate, key));
-    issuer.map_err(|error| CliError::usage(CertError::from(error)))
+    let failed = |error| CliError::usage(CertError::Failed(error));
+    let key = KeyPair::from_pem(&key).map_err(failed)?;
+    let has_key = |it: &CertificateDer<'_>| {
+        let parsed = x509_parser::parse_x509_certificate(it);
+        parsed.is_ok_and(|(_, it)| it.public_key().subject_public_key.data == key.public_key_raw())
+    };
+    let own = CertificateDer::pem_slice_iter(certificate.as_bytes()).map_while(Result::ok).find(has_key);
+    let own = own.ok_or_else(|| CliError::usage(CertError::OtherKey(directory.to_owned())))?;
+    Issuer::from_ca_cert_der(&own, key).map_err(failed)
 }
 
 /// A new key and its certificate, as one text.

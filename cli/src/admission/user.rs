@@ -213,7 +213,7 @@ fn new_password() -> Result<String, UserError> {
         let password = rpassword::prompt_password("new password: ")?;
         (rpassword::prompt_password("once more: ")? == password).then_some(password).ok_or(UserError::Mistyped)?
     } else {
-        crate::output::text::stdin_lines(quorate_text::Limits::SMALL_FILE).next().transpose()?.unwrap_or_default()
+        crate::input::lines(io::stdin(), 64 << 10)?.next().transpose()?.unwrap_or_default()
     };
     if !(PASSWORD_BYTES_MIN..=SECRET_BYTES_MAX).contains(&password.len()) {
         return Err(UserError::Length);

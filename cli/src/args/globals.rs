@@ -208,7 +208,7 @@ pub(crate) fn logged_in(globals: &Globals) -> Result<ClientBuilder, CliError> {
     /// Asked for once, however many clients a command makes.
     static TYPED: OnceLock<Option<String>> = OnceLock::new();
     // `$(cat FILE)` keeps the byte-order mark and the carriage return of a file from Windows.
-    let bare = |value: String| value.trim_start_matches(quorate_text::BOM).trim_end_matches(['\r', '\n']).to_owned();
+    let bare = |value: String| value.trim_start_matches(crate::input::BOM).trim_end_matches(['\r', '\n']).to_owned();
     let variable = |name| std::env::var(name).ok().map(bare).filter(|value| !value.is_empty());
     let builder = globals.authority.iter().fold(Client::builder(), ClientBuilder::authority);
     let builder = globals.certificate()?.into_iter().fold(builder, ClientBuilder::certificate);

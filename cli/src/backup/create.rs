@@ -86,6 +86,8 @@ async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifes
     let last = archive.last().await?;
     // Read the last manifest even before a full backup, so that a forgotten or wrong key is refused.
     let mut before = match OptionFuture::from(last.map(|last| archive.manifest(last))).await.transpose() {
+        Err(refusal @ ArchiveError::OtherPublicKey(_)) => return Err(refusal.into()),
+        _ if archive.is_write_only() => None,
         Err(refusal @ (ArchiveError::Encrypted(_) | ArchiveError::WrongKey(_))) => return Err(refusal.into()),
         _ if how.full => None,
         read => read?,
@@ -127,7 +129,7 @@ async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifes
             Interrupted::Archive(error) => error.into(),
         })?
     };
-    archive.add(&manifest.in_lowest_format()).await?;
+    archive.add(&manifest).await?;
     archive.remove_draft(number).await;
     Ok(archive.manifest(number).await?)
 }

@@ -11,7 +11,7 @@ use clap::Args;
 use humantime::format_rfc3339_millis;
 use quorate_backup::prune::Rule;
 use quorate_backup::{Archive, ArchiveError, Identities, Manifest};
-use quorate_text::Limits;
+use quorate_rpc::tls::read_pem;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -27,7 +27,8 @@ use crate::private;
 pub(super) struct Place {
     /// A directory, or s3://BUCKET/PREFIX.
     place: String,
-    /// A file of `quorate backup keygen` or `age-keygen`. Its first key encrypts, and all decrypt.
+    /// A file of `quorate backup keygen` or `age-keygen`. Its first key encrypts, and all decrypt. A file with the
+    /// public key alone makes full backups, and cannot read them.
     #[arg(long, value_name = "FILE", env = "QUORATE_BACKUP_IDENTITY", hide_env_values = true)]
     identity: Option<PathBuf>,
 }
@@ -99,7 +100,7 @@ fn retention(text: &str) -> Result<Retention, String> {
 impl Place {
     /// The bytes of the file of --identity, unless it is a pipe, which can be read only once.
     pub(super) fn identity(&self) -> Option<Vec<u8>> {
-        quorate_text::read(self.identity.as_ref().filter(|it| it.is_file())?, Limits::SMALL_FILE).ok()
+        read_pem(self.identity.as_ref().filter(|it| it.is_file())?).ok().map(Vec::from)
     }
 
     pub(super) async fn open(&self, may_make: bool) -> Result<Archive, CliError> {
@@ -108,12 +109,12 @@ impl Place {
             None => Identities::default(),
             Some(path) => {
                 check_name(path)?;
-                let bytes = quorate_text::read(path, Limits::SMALL_FILE)
-                    .map_err(|source| CliError::Unreadable { path: path.clone(), source })?;
-                // A comment may be in any encoding.
-                String::from_utf8_lossy(&bytes).parse()?
+                read_pem(path).map_err(|source| CliError::Unreadable { path: path.clone(), source })?.parse()?
             }
         };
+        if identities.is_write_only() && !may_make {
+            return Err(BackupError::PublicKey.into());
+        }
         if may_make {
             private::close_new_files(Path::new(&self.place));
             if let Err(warning) = private::close_entries(Path::new(&self.place), Archive::has_entry) {
@@ -176,14 +177,17 @@ fn past(text: &str, now: SystemTime) -> Result<SystemTime, &'static str> {
 pub(super) fn generate_key(path: &Path, output: Output) -> Result<Exit, CliError> {
     check_name(path)?;
     let file = File::options().write(true).create_new(true).mode(0o600).open(path);
-    let written = file.and_then(|mut file| file.write_all(Identities::generate().as_bytes()).and(file.sync_all()));
+    let key = Identities::generate();
+    let public = key.parse::<Identities>()?.recipient().expect("it has a key");
+    let written = file.and_then(|mut file| file.write_all(key.as_bytes()).and(file.sync_all()));
     written.map_err(|source| CliError::Unwritable { path: path.to_owned(), source })?;
     note(format_args!(
-        "{} has a new key. Keep a copy elsewhere: its backups cannot be restored without it",
+        "{} has a new key. Keep a copy elsewhere: its backups cannot be restored without it. Its public key is \
+         {public}",
         path.display()
     ));
     if output == Output::Json {
-        print_json(&serde_json::json!({ "outcome": "ok" }))?;
+        print_json(&serde_json::json!({ "outcome": "ok", "public_key": public }))?;
     }
     Ok(Exit::Ok)
 }

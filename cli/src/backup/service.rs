@@ -70,6 +70,9 @@ pub(super) async fn run(
     globals: &Globals,
 ) -> Result<Exit, CliError> {
     let (identity, archive) = (place.identity(), place.open(true).await?);
+    if rule.is_given() && archive.is_write_only() {
+        return Err(BackupError::PublicKey.into());
+    }
     let pruner = rule.is_given().then(|| Pruner::new(&archive, rule));
     let mut job = Job {
         place,
@@ -84,7 +87,7 @@ pub(super) async fn run(
         last_good_s: Gauge::default(),
     };
     let Some(every) = options.every else { return job.once().await.map(|()| Exit::Ok) };
-    if !rule.is_given() {
+    if !rule.is_given() && !job.archive.is_write_only() {
         note("warning: no backup is ever deleted; add a rule, such as --keep-within 2h --keep-daily 30");
     }
     let mut signals = crate::process::signals()?;
@@ -105,7 +108,8 @@ pub(super) async fn run(
 impl Job<'_> {
     async fn once(&mut self) -> Result<(), CliError> {
         let identity = self.place.identity();
-        if identity != self.identity {
+        // Each backup gets a throwaway key of its own, so that this process can read no earlier one.
+        if identity != self.identity || self.archive.is_write_only() {
             (self.archive, self.identity) = (self.place.open(true).await?, identity);
             self.pruner = self.rule.is_given().then(|| Pruner::new(&self.archive, self.rule));
         }

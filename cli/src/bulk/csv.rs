@@ -7,12 +7,12 @@
 //!
 //! A value is a JSON object of the whole row, all of it texts. Fields in quotes may hold delimiters, quotes (written
 //! twice) and line breaks. A field keeps its bytes; only the names of columns lose the spaces around them.
-//!
-//! The `csv` crate does not serve here: it accepts broken quotes, has no limits, and takes no space before a quote.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 
-use quorate_text::shortened;
+use csv_core::{ReadFieldResult, Terminator};
+use quorate_config::shortened;
 
 use super::cursor::LineError;
 use super::detect::{Dialect, FileOptions};
@@ -23,6 +23,9 @@ pub(crate) const COLUMNS_MAX: usize = 16_384;
 
 /// The delimiters that are recognised without `--delimiter`.
 pub(crate) const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
+
+/// Stands for a delimiter of several bytes, since the library splits at one byte. UTF-8 never has this byte.
+const WIDE_DELIMITER: u8 = 0xff;
 
 const SKIP: &str = "if a title or a comment stands above the header, --skip-lines leaves it out";
 
@@ -49,6 +52,15 @@ pub(crate) enum CsvError {
     Quote,
     #[error("text follows the closing quote of field {field}; a quote within quotes is written twice; {PLAIN}")]
     AfterQuote { field: usize },
+    #[error(
+        "a backslash stands before a quote; write --dialect cqlsh to read both as a quote, or --dialect spreadsheet"
+    )]
+    EscapedQuote,
+    #[error(
+        "this row may be the header, or data; if it is the header, write --key-column {0:?}, else name the columns, as \
+         in --columns id,city; {SKIP}"
+    )]
+    MaybeData(String),
     #[error("quotes join lines that each look like a row; {PLAIN}, else --dialect spreadsheet")]
     JoinedRows,
     #[error(
@@ -68,14 +80,23 @@ pub(crate) struct Syntax {
     pub(crate) dialect: Option<Dialect>,
 }
 
-/// Splits a row into fields, line by line.
+/// Splits rows into fields.
+#[derive(Debug)]
+pub(super) struct Splitter {
+    pub(super) syntax: Syntax,
+    reader: csv_core::Reader,
+    has_quotes: bool,
+    input: Vec<u8>,
+    output: Vec<u8>,
+}
+
+/// The fields of a row.
 #[derive(Debug, Default)]
-pub(crate) struct Row {
-    pub(crate) fields: Vec<String>,
-    /// The last field has begun with a quote and not ended: the row goes on in the next line.
-    pub(crate) is_open: bool,
-    /// Whether some field of the row was in quotes.
-    pub(crate) has_quotes: bool,
+pub(super) struct Row {
+    pub(super) fields: Vec<String>,
+    pub(super) has_quoted_field: bool,
+    /// Whether a field that is not in quotes has a quote.
+    pub(super) has_stray_quote: bool,
 }
 
 /// The columns of a table.
@@ -85,6 +106,8 @@ pub(crate) struct Columns {
     /// The key's columns, under their names in the header.
     pub(crate) key: KeyFields,
     key_positions: Vec<usize>,
+    /// Each column's position and its name in JSON, in the order of the names.
+    members: Vec<(usize, String)>,
 }
 
 impl Syntax {
@@ -101,40 +124,62 @@ pub(super) fn position_of(names: &[String], wanted: &str) -> Option<usize> {
     names.iter().position(|name| name == wanted).or_else(|| alike.next().filter(|_| alike.next().is_none()))
 }
 
-impl Row {
-    /// Adds a line, which ends with `end`. Quotes within a field that does not begin with one are text.
-    pub(crate) fn add(&mut self, mut line: &str, end: &str, syntax: Syntax) -> Result<(), CsvError> {
-        loop {
-            if !self.is_open {
-                if self.fields.len() == COLUMNS_MAX {
-                    return Err(CsvError::Columns);
-                }
-                line = if syntax.is_padded { line.trim_start_matches(' ') } else { line };
-                self.is_open = line.starts_with('"') && matches!(syntax.dialect, None | Some(Dialect::Spreadsheet));
-                self.has_quotes |= self.is_open;
-                line = &line[usize::from(self.is_open)..];
-                self.fields.push(String::new());
-            }
-            let (is_quoted, field) = (self.is_open, self.fields.last_mut().expect("one has begun"));
-            while self.is_open {
-                let Some((text, rest)) = line.split_once('"') else {
-                    field.extend([line, end]);
-                    return Ok(());
-                };
-                self.is_open = rest.starts_with('"');
-                let (quote, rest) = rest.split_at(usize::from(self.is_open));
-                field.extend([text, quote]);
-                line = rest;
-            }
-            let split = line.split_once(syntax.delimiter);
-            match split.map_or(line, |(text, _)| text) {
-                text if !is_quoted => field.push_str(text),
-                text if text.trim().is_empty() => {}
-                _ => return Err(CsvError::AfterQuote { field: self.fields.len() }),
-            }
-            let Some((_, rest)) = split else { return Ok(()) };
-            line = rest;
+impl Splitter {
+    pub(super) fn new(syntax: Syntax) -> Self {
+        let has_quotes = matches!(syntax.dialect, None | Some(Dialect::Spreadsheet | Dialect::Cqlsh));
+        let delimiter = if syntax.delimiter.is_ascii() { syntax.delimiter as u8 } else { WIDE_DELIMITER };
+        // Lines come one by one, each with a line feed, so a carriage return is data.
+        let mut builder = csv_core::ReaderBuilder::new();
+        let reader = builder.delimiter(delimiter).quoting(has_quotes).terminator(Terminator::Any(b'\n')).build();
+        Self { syntax, reader, has_quotes, input: Vec::new(), output: Vec::new() }
+    }
+
+    /// Splits a row, which may have line breaks within quotes. Returns `None` if a quote is open at its end.
+    pub(super) fn split(&mut self, row: &str) -> Result<Option<Row>, CsvError> {
+        let Self { syntax, reader, has_quotes, input, output } = self;
+        let mut wide = [0; 4];
+        let wide = &*syntax.delimiter.encode_utf8(&mut wide);
+        let mut row = Cow::Borrowed(row);
+        if syntax.dialect == Some(Dialect::Cqlsh) {
+            row = Vec::from_iter(row.split(r"\\").map(|it| it.replace(r#"\""#, r"\q"))).join(r"\\").into();
         }
+        input.clear();
+        match wide.len() {
+            1 => input.extend_from_slice(row.as_bytes()),
+            _ => input.extend(Vec::from_iter(row.split(wide).map(str::as_bytes)).join(&WIDE_DELIMITER)),
+        }
+        input.push(b'\n');
+        output.resize(input.len(), 0);
+        reader.reset();
+        let (mut split, mut rest) = (Row::default(), &input[..]);
+        while split.fields.len() < COLUMNS_MAX {
+            rest = &rest[rest.iter().take_while(|byte| syntax.is_padded && **byte == b' ').count()..];
+            let (ReadFieldResult::Field { record_end }, read, written) = reader.read_field(rest, output) else {
+                return Ok(None);
+            };
+            let (raw, mut field) = (rest[..read - 1].trim_ascii_end(), &output[..written]);
+            if *has_quotes && raw.starts_with(b"\"") {
+                // The library appends what follows a closing quote.
+                field = &field[..written.saturating_sub(read - 1 - raw.len())];
+                if !raw.ends_with(b"\"") || raw.len() != field.len() + 2 + memchr::memchr_iter(b'"', field).count() {
+                    return Err(CsvError::AfterQuote { field: split.fields.len() + 1 });
+                }
+                split.has_quoted_field = true;
+            } else {
+                split.has_stray_quote |= field.contains(&b'"');
+            }
+            split.fields.push(match std::str::from_utf8(field) {
+                Ok(text) => text.to_owned(),
+                Err(_) => {
+                    Vec::from_iter(field.split(|it| *it == WIDE_DELIMITER).map(String::from_utf8_lossy)).join(wide)
+                }
+            });
+            if record_end {
+                return Ok(Some(split));
+            }
+            rest = &rest[read..];
+        }
+        Err(CsvError::Columns)
     }
 }
 
@@ -147,11 +192,13 @@ impl Columns {
         if let Some(name) = names.iter().find(|name| !name.is_empty() && !seen.insert(*name)) {
             return Err(CsvError::Twice { name: name.clone() });
         }
+        let mut members = Vec::from_iter(names.iter().map(|name| serde_json::json!(name).to_string()).enumerate());
+        members.sort_by_key(|(at, _)| &names[*at]);
         let Some(mut key) =
             options.key(|name| position_of(&names, name.trim()).is_some()).filter(|_| !names.is_empty())
         else {
             let key = names.first().map(|first| KeyFields::of(first, None, |_| true)).unwrap_or_default();
-            return Ok(Self { names, key, key_positions: vec![0] });
+            return Ok(Self { names, key, key_positions: vec![0], members });
         };
         let mut key_positions = Vec::new();
         for name in &mut key.names {
@@ -160,24 +207,28 @@ impl Columns {
             name.clone_from(&names[position]);
             key_positions.push(position);
         }
-        Ok(Self { names, key, key_positions })
+        Ok(Self { names, key, key_positions, members })
     }
 
     /// Reads one row as key and value.
-    pub(crate) fn decode(&self, fields: &[String]) -> Result<(Vec<u8>, String), LineError> {
+    pub(crate) fn decode(&self, fields: &[String]) -> Result<(Vec<u8>, Vec<u8>), LineError> {
         if fields.len() != self.names.len() {
             return Err(CsvError::Fields { found: fields.len(), named: self.names.len() }.into());
         }
-        let mut object = BTreeMap::new();
-        for (column, (name, field)) in (1..).zip(self.names.iter().zip(fields)) {
-            match (name.is_empty(), field.trim().is_empty()) {
-                (true, true) => {}
+        let mut object = Vec::with_capacity(128);
+        for (at, name) in &self.members {
+            match self.names[*at].is_empty() {
+                true if fields[*at].trim().is_empty() => continue,
                 // R and pandas give the first column no name.
-                (true, false) if column > 1 => return Err(CsvError::Unnamed { column }.into()),
-                _ => object.extend([(name, field)]),
+                true if *at > 0 => return Err(CsvError::Unnamed { column: at + 1 }.into()),
+                _ => object.push(if object.is_empty() { b'{' } else { b',' }),
             }
+            object.extend_from_slice(name.as_bytes());
+            object.push(b':');
+            serde_json::to_writer(&mut object, &fields[*at]).expect("texts always serialise");
         }
+        object.push(b'}');
         let parts: Vec<&String> = self.key_positions.iter().map(|at| &fields[*at]).collect();
-        Ok((self.key.join(&parts)?, serde_json::to_string(&object).expect("texts always serialise")))
+        Ok((self.key.join(&parts)?, object))
     }
 }

@@ -6,9 +6,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::path::PathBuf;
 
-use quorate_text::{BOM, LineEnd, read_line};
-
-use super::csv::{CsvError, Row, Syntax};
+use super::csv::{CsvError, Row, Splitter};
 use super::detect::Dialect;
 use super::dynamodb::DynamoDbError;
 use super::exports::ExportError;
@@ -17,6 +15,7 @@ use super::key::AmbiguousKey;
 use super::objects::ObjectError;
 use super::shells::ShellOutput;
 use super::tsv::{OF_DATABASES, TsvError, unescape};
+use crate::input::BOM;
 use crate::output::text::InvalidInput;
 
 /// The longest JSON line: more than all that a read of one key returns, with every byte escaped.
@@ -62,6 +61,20 @@ pub(crate) enum LineError {
     LongQuote,
     #[error("this is a code fence of Markdown; remove it, and the one at the end")]
     Fence,
+    #[error(
+        "the record has the key of line {earlier}, and would replace it; choose other columns with --key-column a,b, \
+         or write --keep-last"
+    )]
+    Repeated { earlier: u64 },
+}
+
+/// The characters that end a line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LineEnd {
+    Lf,
+    CrLf,
+    Cr,
+    Eof,
 }
 
 /// A line that is no record, and where it is.
@@ -88,8 +101,10 @@ pub(super) struct Cursor {
     pub(super) dropped_quotes: bool,
     /// The last page of an export said that the store has more.
     pub(super) has_more_pages: bool,
-    /// Whether the last object has been read.
-    has_ended: bool,
+    /// Whether the cursor stands within an array of JSON objects.
+    pub(super) is_in_array: bool,
+    /// The last bracket, colon or comma around the JSON objects.
+    last_step: u8,
 }
 
 impl LineError {
@@ -106,14 +121,15 @@ impl Cursor {
     pub(super) fn new(mut file: File, start: u64, is_verbatim: bool) -> io::Result<Self> {
         file.seek(SeekFrom::Start(start))?;
         Ok(Self {
-            reader: BufReader::new(file),
+            reader: BufReader::with_capacity(BEGINNING_BYTES, file),
             is_verbatim,
             line: Vec::new(),
             begun: start,
             next: start,
             dropped_quotes: false,
             has_more_pages: false,
-            has_ended: false,
+            is_in_array: false,
+            last_step: 0,
         })
     }
 
@@ -121,19 +137,35 @@ impl Cursor {
     pub(super) fn skip(&mut self, bytes_max: usize) -> Result<Option<LineEnd>, LineError> {
         self.line.clear();
         self.begun = self.next;
-        let end = loop {
-            let end = read_line(&mut self.reader, &mut self.line, bytes_max)?;
-            match end.ok_or(LineError::TooLong { bytes_max })? {
-                LineEnd::Cr if self.is_verbatim => self.line.push(b'\r'),
-                LineEnd::CrLf if self.is_verbatim => {
-                    self.line.push(b'\r');
-                    break LineEnd::Lf;
-                }
-                end => break end,
-            }
-        };
-        self.next += (self.line.len() + end.as_str().len()) as u64;
+        let end = self.read_on(bytes_max)?;
         Ok((self.next > self.begun).then_some(end))
+    }
+
+    /// Appends the rest of a line to `self.line`, and moves behind the line's end.
+    fn read_on(&mut self, bytes_max: usize) -> Result<LineEnd, LineError> {
+        loop {
+            let buffer = self.reader.fill_buf()?;
+            let at = memchr::memchr2(b'\n', if self.is_verbatim { b'\n' } else { b'\r' }, buffer);
+            let (bytes, end) = (at.unwrap_or(buffer.len()), at.map(|at| buffer[at]));
+            self.line.extend_from_slice(&buffer[..bytes]);
+            self.advance(bytes + usize::from(end.is_some()));
+            return Ok(match end {
+                _ if self.line.len() > bytes_max => return Err(LineError::TooLong { bytes_max }),
+                None if bytes > 0 => continue,
+                None => LineEnd::Eof,
+                Some(b'\n') => LineEnd::Lf,
+                Some(_) if !self.reader.fill_buf()?.starts_with(b"\n") => LineEnd::Cr,
+                Some(_) => {
+                    self.advance(1);
+                    LineEnd::CrLf
+                }
+            });
+        }
+    }
+
+    fn advance(&mut self, bytes: usize) {
+        self.reader.consume(bytes);
+        self.next += bytes as u64;
     }
 
     /// The next line that is not blank.
@@ -189,36 +221,66 @@ impl Cursor {
     }
 
     /// The fields of the next row that has a value.
-    pub(super) fn row(&mut self, syntax: Syntax) -> Result<Option<Vec<String>>, LineError> {
-        while let Some((line, end)) = self.line(ROW_BYTES_MAX)? {
-            let mut row = Row::default();
-            row.add(line, end.as_str(), syntax)?;
-            let delimiters = row.is_open.then(|| line.matches(syntax.delimiter).count());
-            let (begun, mut are_rows) = (self.begun, syntax.is_uncertain() && delimiters > Some(0));
-            while row.is_open {
-                let end = self.skip(ROW_BYTES_MAX)?;
-                self.begun = begun;
-                if self.next - begun > ROW_BYTES_MAX as u64 {
-                    return Err(LineError::LongQuote);
-                }
-                row.add(self.text()?, end.ok_or(CsvError::Quote)?.as_str(), syntax)?;
-                are_rows &= Some(self.text()?.matches(syntax.delimiter).count()) == delimiters;
+    pub(super) fn row(&mut self, splitter: &mut Splitter) -> Result<Option<Vec<String>>, LineError> {
+        let syntax = splitter.syntax;
+        while let Some((_, end)) = self.line(ROW_BYTES_MAX)? {
+            let row = self.rest_of_row(splitter, end);
+            let is_odd = row.as_ref().map_or(true, |row| row.has_stray_quote);
+            if is_odd && syntax.dialect.is_none() && !syntax.is_uncertain() && self.text()?.contains(r#"\""#) {
+                return Err(CsvError::EscapedQuote.into());
             }
-            if are_rows {
-                return Err(CsvError::JoinedRows.into());
-            }
-            if matches!(syntax.dialect, Some(Dialect::Dump | Dialect::Editor)) {
-                for field in &mut row.fields {
+            let Row { mut fields, has_quoted_field, .. } = row?;
+            if let Some(dialect @ (Dialect::Dump | Dialect::Editor | Dialect::Cqlsh)) = syntax.dialect {
+                let more: &[_] = if dialect == Dialect::Cqlsh { &[("\"", "q")] } else { &OF_DATABASES };
+                for field in &mut fields {
                     // `\N` is NULL, for which CSV has an empty field.
-                    *field = if field == "\\N" { String::new() } else { unescape(field, &OF_DATABASES)?.into_owned() };
+                    *field = if field == "\\N" { String::new() } else { unescape(field, more)?.into_owned() };
                 }
             }
-            self.dropped_quotes = row.has_quotes;
-            if row.fields.iter().any(|field| !field.trim().is_empty()) {
-                return Ok(Some(row.fields));
+            self.dropped_quotes = has_quoted_field;
+            if fields.iter().any(|field| !field.trim().is_empty()) {
+                return Ok(Some(fields));
             }
         }
         Ok(None)
+    }
+
+    /// Splits the line that was just read, together with the further lines that a quote in it spans.
+    fn rest_of_row(&mut self, splitter: &mut Splitter, mut end: LineEnd) -> Result<Row, LineError> {
+        let (first_bytes, syntax) = (self.line.len(), splitter.syntax);
+        loop {
+            if let Some(row) = splitter.split(self.text()?)? {
+                if syntax.is_uncertain() && self.line.len() > first_bytes {
+                    let count = |line: &str| line.matches(syntax.delimiter).count();
+                    let lines = self.text()?.split(['\n', '\r']).filter(|line| !line.is_empty());
+                    let counts = Vec::from_iter(lines.map(count));
+                    if counts.iter().all(|count| *count > 0 && *count == counts[0]) {
+                        return Err(CsvError::JoinedRows.into());
+                    }
+                }
+                return Ok(row);
+            }
+            // Only a line with an odd run of quotes can end the field.
+            let mut from = self.line.len();
+            while self.line[from..].split(|byte| *byte != b'"').all(|run| run.len() % 2 == 0) {
+                self.line.extend_from_slice(match end {
+                    LineEnd::Lf => b"\n",
+                    LineEnd::CrLf => b"\r\n",
+                    LineEnd::Cr => b"\r",
+                    LineEnd::Eof => return Err(CsvError::Quote.into()),
+                });
+                from = self.line.len();
+                end = self.read_on(ROW_BYTES_MAX).map_err(|error| match error {
+                    LineError::TooLong { .. } => LineError::LongQuote,
+                    error => error,
+                })?;
+            }
+        }
+    }
+
+    /// Whether the row that was just read has two backslashes side by side.
+    pub(super) fn has_two_backslashes(&self) -> bool {
+        memchr::memchr_iter(b'\\', &self.line).any(|at| self.line.get(at + 1) == Some(&b'\\'))
     }
 
     /// Whether only blank lines follow. The cursor does not move.

@@ -11,10 +11,11 @@ use std::cmp::Reverse;
 use std::fmt;
 
 use clap::{Args, ValueEnum};
-use quorate_text::{Encoding, LineEnd};
+use encoding_rs::Encoding;
+use quorate_config::shortened;
 
-use super::csv::{Columns, CsvError, DELIMITERS, Syntax};
-use super::cursor::{Cursor, LINE_BYTES_MAX, LineError, ROW_BYTES_MAX};
+use super::csv::{Columns, CsvError, DELIMITERS, Splitter, Syntax};
+use super::cursor::{Cursor, LINE_BYTES_MAX, LineEnd, LineError, ROW_BYTES_MAX};
 use super::exports::{Export, Origin};
 use super::key::KeyFields;
 use super::objects::Frame;
@@ -32,9 +33,9 @@ pub(crate) struct FileOptions {
     #[arg(long, value_enum)]
     pub(super) format: Option<Format>,
 
-    /// The column of a table, or field of JSON objects, that holds the keys [default: a table's first]. The value is
-    /// the whole row as a JSON object. With this option, TSV is a table with a header too. Several, such as
-    /// customer,order, make one key together.
+    /// The column of a table, or field of JSON objects, that holds the keys [default: a table's first, if its name is
+    /// like id, key or name]. The value is the whole row as a JSON object. With this option, TSV is a table with a
+    /// header too. Several, such as customer,order, make one key together.
     #[arg(long, value_name = "COLUMN")]
     pub(super) key_column: Option<String>,
 
@@ -60,13 +61,17 @@ pub(crate) struct FileOptions {
     #[arg(long, value_enum)]
     pub(super) dialect: Option<Dialect>,
 
-    /// The encoding of a file without a byte-order mark, such as windows-1252 or shift-jis [default: UTF-8 or UTF-16].
+    /// The encoding of a file without a byte-order mark, such as windows-1252 or utf-16le [default: UTF-8].
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub(super) encoding: Option<&'static Encoding>,
 
     /// Leave out this many lines at the top, such as a title.
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     pub(super) skip_lines: u32,
+
+    /// If several records have the same key, store the last [default: refuse the file].
+    #[arg(long)]
+    pub(super) keep_last: bool,
 }
 
 /// What quotes and backslashes mean in a file.
@@ -80,6 +85,8 @@ pub(crate) enum Dialect {
     Spreadsheet,
     /// Quotes and backslashes are data. Lines end with LF, CRLF or CR.
     Plain,
+    /// Fields may be in quotes. Backslashes escape, also a quote, as in COPY TO of Cassandra's cqlsh.
+    Cqlsh,
 }
 
 /// How a file is read.
@@ -115,9 +122,6 @@ impl FileOptions {
 
 /// Finds the shape of a file, and the byte at which its records begin.
 pub(super) fn detect(source: &Source, options: &FileOptions) -> Result<(Shape, u64), SourceError> {
-    if let Some(kind) = source.scan(0, |cursor| Ok(shells::snapshot(cursor.ahead()?)))? {
-        return Err(SourceError::Snapshot { path: source.path.clone(), kind });
-    }
     let start = source.scan(0, |cursor| {
         let mut left = options.skip_lines;
         while left > 0 && cursor.skip(LINE_BYTES_MAX)?.is_some() {
@@ -133,12 +137,13 @@ pub(super) fn detect(source: &Source, options: &FileOptions) -> Result<(Shape, u
         (Some(Format::Csv | Format::Tsv), ..) if is_export => return Err(SourceError::NoJson),
         _ if is_export => Format::Jsonl,
         (Some(format), ..) | (None, None, Some(format)) => format,
+        (None, Some(Dialect::Cqlsh), _) => Format::Csv,
         // With --dialect, a file of this name that has tabs holds keys and values.
         (None, Some(_), Some(Format::Csv)) if !source.scan(start, has_tab)? => Format::Csv,
         (None, Some(_), _) => Format::Tsv,
         (None, None, None) => source.scan(start, |cursor| format_of_text(cursor, is_table))?,
     };
-    let is_table = is_table || format == Format::Csv;
+    let is_table = is_table || format == Format::Csv || options.dialect == Some(Dialect::Cqlsh);
     if format != Format::Jsonl && options.dialect.is_none() {
         source.scan(start, |cursor| refuse_shell_output(cursor, is_table))?;
     }
@@ -217,27 +222,45 @@ fn table(source: &Source, start: u64, options: &FileOptions) -> Result<(Shape, u
     }
     source.scan(start, |cursor| {
         let syntax = Trial::best(trials)?;
-        let header =
-            if options.columns.is_empty() { cursor.row(syntax)?.unwrap_or_default() } else { options.columns.clone() };
+        let header = match &options.columns[..] {
+            [] => cursor.row(&mut Splitter::new(syntax))?.unwrap_or_default(),
+            named => named.to_vec(),
+        };
         if cursor.dropped_quotes
             && options.delimiter.is_none()
             && matches!(&header[..], [only] if only.contains(DELIMITERS))
         {
             return Err(CsvError::OneCell.into());
         }
-        Ok((Shape::Table(syntax, Columns::of(&header, options)?), cursor.next))
+        let columns = Columns::of(&header, options)?;
+        // Nothing else tells `name,city` from `kim,Oslo`.
+        if let Some(first) = columns.names.first().filter(|first| !first.is_empty() && !is_name_of_key(first))
+            && options.key_column.is_none()
+            && options.columns.is_empty()
+        {
+            return Err(CsvError::MaybeData(shortened(first)).into());
+        }
+        Ok((Shape::Table(syntax, columns), cursor.next))
     })
+}
+
+/// Whether a text is a usual name for a column of keys, such as `id`, `user_id` or `orderId`.
+pub(super) fn is_name_of_key(text: &str) -> bool {
+    let last_word = text.rsplit(['_', ' ']).next().unwrap_or_default();
+    ["id", "key", "name", "code", "sku", "uuid", "email"].iter().any(|word| last_word.eq_ignore_ascii_case(word))
+        || text.strip_suffix("Id").is_some_and(|noun| noun.chars().all(char::is_alphabetic))
 }
 
 impl Trial {
     fn run(source: &Source, start: u64, plain: Syntax) -> Result<Self, SourceError> {
-        let header = source.scan(start, |cursor| cursor.row(plain))?.unwrap_or_default();
+        let header = source.scan(start, |cursor| cursor.row(&mut Splitter::new(plain)))?.unwrap_or_default();
         let is_padded = header.get(1).is_some_and(|name| name.starts_with(' '))
             && header[1..].iter().all(|name| name.is_empty() || name.starts_with(' '));
         let syntax = Syntax { is_padded, ..plain };
         source.scan(start, |cursor| {
-            let columns = cursor.row(syntax)?.map_or(0, |header| header.len());
-            let rows = std::iter::from_fn(|| cursor.row(syntax).transpose()).take(SAMPLE_ROWS);
+            let splitter = &mut Splitter::new(syntax);
+            let columns = cursor.row(splitter)?.map_or(0, |header| header.len());
+            let rows = std::iter::from_fn(|| cursor.row(splitter).transpose()).take(SAMPLE_ROWS);
             Ok(Self { syntax, columns, rows: rows.map(|row| row.map_or(0, |fields| fields.len())).collect() })
         })
     }
@@ -267,7 +290,7 @@ impl fmt::Display for Shape {
                 f.write_str(match frame {
                     Frame::None => "JSON objects",
                     Frame::Array => "an array of JSON objects",
-                    Frame::Field | Frame::Pages(_) => "an array of JSON objects, without the object around it",
+                    Frame::Pages(_) => "an array of JSON objects, without the object around it",
                 })?;
                 key.iter().try_for_each(|key| write!(f, ", {key}"))
             }

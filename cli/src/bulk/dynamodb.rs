@@ -7,7 +7,7 @@
 //! Numbers keep their digits, and sets become arrays. JSON has no bytes, so a binary attribute stays a text in base64.
 //! A binary attribute in a key is decoded.
 
-use quorate_text::shortened;
+use quorate_config::shortened;
 use serde_json::value::RawValue;
 
 use super::cursor::LineError;
@@ -48,8 +48,21 @@ pub(crate) enum DynamoDbError {
 
 /// Whether an object is an item, or a change of an incremental export.
 pub(super) fn is_exported(fields: &Fields<'_>) -> bool {
-    let is_item = |item: &Fields<'_>| !item.names.is_empty() && item.iter().all(|(_, json)| typed(json).is_some());
+    let is_typed = |json: &str| typed(json).is_some_and(|(kind, _)| json.contains(&format!("\"{kind}\"")));
+    let is_item = |item: &Fields<'_>| !item.names.is_empty() && item.iter().all(|(_, json)| is_typed(json));
     is_change(fields) || is_item(wrapped(fields).as_ref().unwrap_or(fields))
+}
+
+/// If an object is in a form of DynamoDB that is not recognised as an export, names the form and what to do.
+pub(super) fn other_form(fields: &Fields<'_>) -> Option<&'static str> {
+    if fields.field("PutRequest").is_some() {
+        Some("a request of DynamoDB's batch-write-item; load the output of `jq '.[][].PutRequest' FILE`")
+    } else if fields.field("Responses").and(fields.field("UnprocessedKeys")).is_some() {
+        Some("an answer of DynamoDB's batch-get-item; load the output of `jq '.Responses[][]' FILE`")
+    } else {
+        let is_item = !fields.names.is_empty() && fields.iter().all(|(_, json)| typed(json).is_some());
+        (is_item && !is_exported(fields)).then_some("an export of DynamoDB by Data Pipeline; write --from dynamodb")
+    }
 }
 
 /// The attributes of an item, with or without `{"Item":..}` around them.
@@ -80,11 +93,11 @@ fn wrapped<'a>(fields: &Fields<'a>) -> Option<Fields<'a>> {
     Fields::of(json).ok().filter(|item| item.iter().any(|(_, json)| json.starts_with('{')))
 }
 
-/// The type of an attribute, and its JSON.
+/// The type of an attribute, and its JSON. Data Pipeline writes types such as `bOOL` and `nULLValue`.
 fn typed(attribute: &str) -> Option<(&'static str, &str)> {
     let fields = Fields::of(attribute).ok().filter(|fields| fields.names.len() == 1)?;
     let (name, json) = fields.iter().next()?;
-    Some((TYPES.into_iter().find(|it| *it == name)?, json))
+    Some((TYPES.into_iter().find(|it| it.eq_ignore_ascii_case(name.trim_end_matches("Value")))?, json))
 }
 
 fn key_part(item: &Fields<'_>, name: &str) -> Result<Vec<u8>, LineError> {

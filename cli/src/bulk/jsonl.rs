@@ -13,20 +13,20 @@
 //!
 //! A large collection takes several lines, each with `"piece":{"offset":1000,"total":5000}`.
 
-use std::fmt;
-
 use bytes::Bytes;
+use quorate_config::shortened;
+use quorate_gateway::compact;
 use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::api::collection::{Collection, Outline};
+use quorate_protocol::bounded::at_most;
 use quorate_protocol::{Body, MediaType};
-use quorate_text::{Lookalike, shortened};
-use serde::de::{Error, SeqAccess, Visitor};
+use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 use super::Record;
 use super::cursor::ROW_BYTES_MAX;
-use super::objects::{compact, key_of};
+use super::objects::key_of;
 use super::pieces::Piece;
 use crate::output::text::{InvalidInput, from_base64, text_or_base64};
 
@@ -44,23 +44,32 @@ pub(crate) enum Mistake {
     Comment,
     #[error("a comma at the end of an object; remove it")]
     Comma,
-    #[error("{0} outside of a text; type it again in plain ASCII")]
-    Lookalike(Lookalike),
+    #[error("U+{:04X} is not ASCII; type a no-break space or a typographic quote again in ASCII", u32::from(*.0))]
+    NotAscii(char),
 }
 
 impl Mistake {
     /// The one in a line that could not be read, if any.
     pub(crate) fn of(line: &str) -> Option<Self> {
         match line.trim_ascii().as_bytes() {
-            [b'[', ..] => Some(Self::Array),
-            [b'{'] => Some(Self::Indented),
-            [b'#' | b'/' | b'`', ..] => Some(Self::Comment),
-            [.., b'}', b','] => Some(Self::Comma),
-            [fields @ .., b'}'] if fields.trim_ascii_end().ends_with(b",") => Some(Self::Comma),
-            _ if line.len() > ROW_BYTES_MAX => None,
-            _ => Lookalike::find(line).map(|(_, found)| Self::Lookalike(found)),
+            [b'[', ..] => return Some(Self::Array),
+            [b'{'] => return Some(Self::Indented),
+            _ => {}
+        }
+        let error = serde_json::from_str::<IgnoredAny>(line).err().filter(serde_json::Error::is_syntax)?;
+        let (before, after) = line.split_at(line.floor_char_boundary(offset(line, &error)));
+        match (before.trim_end().chars().next_back(), after.chars().next()?) {
+            (_, '#' | '/' | '`') => Some(Self::Comment),
+            (Some(','), '}' | ']') | (Some('}'), ',') => Some(Self::Comma),
+            (_, found) => (!found.is_ascii()).then_some(Self::NotAscii(found)),
         }
     }
+}
+
+/// Returns the number of bytes of `text` before an error.
+fn offset(text: &str, error: &serde_json::Error) -> usize {
+    let lines_before: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
+    (lines_before + error.column()).saturating_sub(1)
 }
 
 /// Why a line is no record.
@@ -94,14 +103,15 @@ pub(crate) enum JsonlError {
     Piece,
     #[error("the piece before this one is missing; keep all lines of a collection, in the order of the dump")]
     Order,
+    #[error("the rest of this collection is missing: the file is cut short; remove its lines, or dump it again")]
+    Unfinished,
     #[error("this is the outline of a collection, without its entries; dump the key with this version of quorate")]
     Outline,
 }
 
 impl JsonlError {
     pub(super) fn of(text: &str, error: serde_json::Error) -> Self {
-        let lines_before: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
-        let at = (lines_before + error.column()).saturating_sub(1);
+        let at = offset(text, &error);
         let is_there = |word: &&str| text.get(at..).is_some_and(|rest| rest.starts_with(word));
         if let Some(word) = ["NaN", "Infinity"].into_iter().find(is_there).filter(|_| error.is_syntax()) {
             return Self::NotFinite { word, at };
@@ -240,30 +250,8 @@ fn text_or_json<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Str
     }
 }
 
-/// Reads siblings, and stops at the first that is too many.
 fn bounded<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<Sibling>>, D::Error> {
-    struct List;
-
-    impl<'de> Visitor<'de> for List {
-        type Value = Vec<Sibling>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a list of siblings")
-        }
-
-        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
-            let mut siblings = Vec::new();
-            while let Some(sibling) = list.next_element()? {
-                if siblings.len() == SIBLINGS_MAX {
-                    return Err(A::Error::custom(format_args!("more than the limit of {SIBLINGS_MAX} siblings")));
-                }
-                siblings.push(sibling);
-            }
-            Ok(siblings)
-        }
-    }
-
-    deserializer.deserialize_seq(List).map(Some)
+    at_most::<_, _, SIBLINGS_MAX>(deserializer).map(Some)
 }
 
 fn one_of(what: &'static str, text: Option<String>, base64: Option<String>) -> Result<Bytes, JsonlError> {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorate_text::shortened;
+use quorate_config::shortened;
 
 /// Joins the fields of a key, unless `--key-separator` names another text.
 const SEPARATOR: &str = ":";

@@ -14,8 +14,6 @@
 //!   on from there whether or not this load was resumed itself. Without `--resume` a load begins at the beginning. When
 //!   the progress cannot be kept, `--resume` is refused at once, and another load goes on without and says so.
 
-use std::error::Error;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -292,7 +290,7 @@ impl Load {
 }
 
 fn note_unsaved(error: &ResumeError) {
-    output::note(format_args!("if this load is stopped, --resume cannot go on from there: {}", WithCause(error)));
+    output::note(format_args!("if this load is stopped, --resume cannot go on from there: {error}"));
 }
 
 impl Collector {
@@ -384,18 +382,8 @@ impl Collector {
 
     fn forget(&self) {
         if let Some(Err(error)) = self.progress.as_ref().map(Progress::clear) {
-            output::note(format_args!("all is stored, and the progress is of no use any more: {}", WithCause(&error)));
+            output::note(format_args!("all is stored, and the progress is of no use any more: {error}"));
         }
-    }
-}
-
-/// Displays an error together with the operating system's error that caused it.
-struct WithCause<'a>(&'a ResumeError);
-
-impl fmt::Display for WithCause<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)?;
-        self.0.source().map_or(Ok(()), |source| write!(f, ": {source}"))
     }
 }
 

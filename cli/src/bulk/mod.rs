@@ -30,6 +30,7 @@ pub(crate) mod load;
 mod objects;
 pub(crate) mod pieces;
 pub(crate) mod put;
+mod repeats;
 pub(crate) mod resume;
 mod shells;
 pub(crate) mod source;

@@ -5,7 +5,8 @@
 
 use std::fmt;
 
-use quorate_text::shortened;
+use quorate_config::shortened;
+use quorate_gateway::compact;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
@@ -29,25 +30,17 @@ pub(crate) enum ObjectError {
     #[error("the JSON does not end: the file is cut short, or a quote or a bracket is missing")]
     Unfinished,
     #[error("this object is no page of the export, since it has no array {0:?}")]
-    NoPage(&'static str),
+    NoPage(String),
 }
 
 /// The syntax that surrounds the objects of a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Frame {
     None,
     Array,
-    /// An array within an object, whose other fields are left out.
-    Field,
-    /// Objects that follow each other, each with an array of this name, as a store answers a scan.
-    Pages(&'static str),
-}
-
-/// Tracks, byte by byte, whether the JSON text is within quotes.
-#[derive(Default)]
-struct Quoting {
-    is_open: bool,
-    is_escaped: bool,
+    /// Objects that follow each other, each with an array of this name, as a store answers a scan. Their other
+    /// fields are left out.
+    Pages(String),
 }
 
 /// The fields of an object, unparsed.
@@ -55,14 +48,6 @@ struct Quoting {
 pub(super) struct Fields<'a> {
     pub(super) names: Vec<String>,
     values: Vec<&'a RawValue>,
-}
-
-impl Quoting {
-    fn is_outside(&mut self, byte: u8) -> bool {
-        self.is_open ^= byte == b'"' && !self.is_escaped;
-        self.is_escaped = byte == b'\\' && !self.is_escaped;
-        !self.is_open
-    }
 }
 
 impl<'a> Fields<'a> {
@@ -107,15 +92,6 @@ impl<'a> Fields<'a> {
         let typed = typed.filter(|it| matches!(&it.names[..], [only] if only.starts_with('$')));
         key_of(typed.map_or(self.values[at], |it| it.values[0]))
     }
-
-    /// The only field that is an array of objects, unless an empty one comes first: that may be the rows.
-    pub(super) fn rows(&self) -> Option<&'a str> {
-        let begins =
-            |json: &str, with: &[char]| json.strip_prefix('[').is_some_and(|it| it.trim_start().starts_with(with));
-        let mut arrays = self.values.iter().map(|it| it.get()).filter(|json| begins(json, &['{', ']']));
-        let first = arrays.next().filter(|json| begins(json, &['{']));
-        first.filter(|_| !arrays.any(|json| begins(json, &['{'])))
-    }
 }
 
 impl<'de> Deserialize<'de> for Fields<'de> {
@@ -149,14 +125,4 @@ pub(super) fn key_of(json: &RawValue) -> Result<String, ObjectError> {
         number if matches!(number.as_bytes(), [b'-' | b'0'..=b'9', ..]) => Ok(number.to_owned()),
         other => serde_json::from_str(other).map_err(|_no_text| ObjectError::NoKey(compact(other))),
     }
-}
-
-/// Valid JSON without the spaces between its parts.
-pub(super) fn compact(json: &str) -> String {
-    if memchr::memchr3(b' ', b'\n', b'\t', json.as_bytes()).is_none() && !json.contains('\r') {
-        return json.to_owned();
-    }
-    let mut quoting = Quoting::default();
-    let kept = json.bytes().filter(|byte| !(quoting.is_outside(*byte) && byte.is_ascii_whitespace()));
-    String::from_utf8(kept.collect()).expect("only ASCII is left out")
 }

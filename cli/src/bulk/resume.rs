@@ -53,7 +53,7 @@ pub(crate) struct Progress {
 pub(crate) enum ResumeError {
     #[error("cannot read {}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    #[error("cannot write {}", path.display())]
+    #[error("cannot write {}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },
     #[error("{} is no progress file; remove it to begin anew", path.display())]
     Damaged { path: PathBuf, source: serde_json::Error },

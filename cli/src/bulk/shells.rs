@@ -1,5 +1,7 @@
-//! Files of databases that hold no records: snapshots, and what their shells print for people. Padding and line breaks
-//! make the values of such output ambiguous.
+//! Files that hold no records as they are: archives, snapshots, and what the shells of databases print for people.
+//! Padding and line breaks make the values of such output ambiguous. A refusal names the format, and what to do.
+
+use super::objects::Fields;
 
 /// Output that is no file of records.
 #[derive(Debug, thiserror::Error)]
@@ -9,8 +11,8 @@
 )]
 pub(crate) struct ShellOutput(&'static str);
 
-/// If a file begins like a store's own binary format, returns a text that names the format and says what to do instead.
-pub(super) fn snapshot(head: &[u8]) -> Option<&'static str> {
+/// If a file begins like a binary format, returns a text that names the format and says what to do instead.
+pub(super) fn binary(head: &[u8]) -> Option<&'static str> {
     // A version follows the name, and then a byte that is not ASCII.
     let is_rdb = |name: &[u8]| {
         let version = head.get(..10).and_then(|head| head.strip_prefix(name)?.split_last());
@@ -23,8 +25,32 @@ pub(super) fn snapshot(head: &[u8]) -> Option<&'static str> {
     } else if head.starts_with(b"$ion_1_0 ") {
         Some("Amazon Ion; export the table in the format DynamoDB JSON")
     } else {
-        None
+        match head {
+            [b'P', b'K', 3, 4, ..] => {
+                Some("a ZIP archive, or a workbook such as .xlsx; unpack it, or export it as CSV")
+            }
+            [0xd0, 0xcf, 0x11, 0xe0, ..] => Some("an Office file such as .xls; export it as CSV"),
+            [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd, ..] | [0xfd, b'7', b'z', b'X', ..] => {
+                Some("compressed; unpack it")
+            }
+            [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Some("UTF-32; save it as UTF-8"),
+            _ => None,
+        }
     }
+}
+
+/// If an object is a key of Redis with its type, or a map of such keys, says what to do instead.
+pub(super) fn redis_dump(fields: &Fields<'_>) -> Option<&'static str> {
+    let has_type = |fields: &Fields<'_>| {
+        let kind = fields.field("type").unwrap_or_default().trim_matches('"');
+        matches!(kind, "string" | "hash" | "list" | "set" | "zset" | "stream")
+    };
+    let is_key = has_type(fields) && fields.field("key").and(fields.field("db").or(fields.field("ttl"))).is_some();
+    let is_entry = |json| Fields::of(json).is_ok_and(|entry| has_type(&entry) && entry.field("value").is_some());
+    (is_key || (!fields.names.is_empty() && fields.iter().all(|(_, json)| is_entry(json)))).then_some(
+        "a JSON dump of Redis, whose types and expiries would be lost; restore it into a Redis server, and copy that \
+         with `quorate import redis://HOST`. To store its objects as they are, write --from plain",
+    )
 }
 
 /// Refuses a line that looks like the start of a database shell's output.

@@ -5,19 +5,21 @@
 //! copied into a temporary file. A file that is not UTF-8 is copied too: offsets then refer to its copy in UTF-8.
 
 use std::fs::File;
-use std::io::{self, BufRead, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use encoding_rs::{Encoding, UTF_8};
+use quorate_gateway::compact;
 use quorate_protocol::Body;
-use quorate_text::{Decoded, Encoding, UTF_8};
 
-use super::csv::Syntax;
+use super::csv::{Splitter, Syntax};
 use super::cursor::{Cursor, LINE_BYTES_MAX, LineError, ROW_BYTES_MAX, WrongLine};
 use super::detect::{Dialect, FileOptions, Shape, detect};
-use super::objects::{Fields, compact};
+use super::objects::{Fields, Frame};
 use super::{Record, jsonl, shells, tsv};
+use crate::input::Decoded;
 use crate::output::text::{checked_key, checked_value};
 
 /// Small keys and values share allocations of this size.
@@ -74,7 +76,7 @@ pub(crate) enum SourceError {
     #[error("--from is for exports in JSON; leave it out, or --format")]
     NoJson,
     #[error("{} is {kind}", path.display())]
-    Snapshot { path: PathBuf, kind: &'static str },
+    OtherFormat { path: PathBuf, kind: &'static str },
     #[error("{} has no record: its JSON array or export is empty; nothing was stored", path.display())]
     NoObjects { path: PathBuf },
     #[error("{} has no record, only a header or lines that are left out; nothing was stored", path.display())]
@@ -96,6 +98,8 @@ pub(crate) enum SourceError {
 pub(crate) struct Records {
     source: Source,
     pub(super) cursor: Cursor,
+    /// Splits the rows of a table, or of keys and values with quotes.
+    splitter: Option<Splitter>,
     count: u64,
     /// Where the next keys and values go.
     room: BytesMut,
@@ -109,25 +113,38 @@ impl Source {
     /// Opens a file, `-` for stdin, and finds out how it is written.
     pub(crate) fn open(path: &Path, options: &FileOptions) -> Result<Self, SourceError> {
         if path == Path::new("-") {
-            return Self::of(Path::new("stdin"), io::stdin().lock(), false, options);
+            return Self::of(Path::new("stdin"), io::stdin(), false, options);
         }
         let file = File::open(path).map_err(|source| SourceError::Read { path: path.to_owned(), source })?;
         Self::of(path, file, path.is_file(), options)
     }
 
-    fn of(path: &Path, input: impl Read, is_lasting: bool, options: &FileOptions) -> Result<Self, SourceError> {
-        let mut input = match (options.dialect, options.encoding) {
-            (Some(Dialect::Dump), None) => Decoded::verbatim(input),
-            (_, encoding) => Decoded::new(input, encoding),
+    fn of(path: &Path, input: impl Read + Send, is_lasting: bool, options: &FileOptions) -> Result<Self, SourceError> {
+        let unreadable = |source| SourceError::Read { path: path.to_owned(), source };
+        let (mut input, path) = (BufReader::new(input), path.to_owned());
+        let is_named = options.dialect == Some(Dialect::Dump) || options.encoding.is_some();
+        let head = input.fill_buf().map_err(unreadable)?;
+        let kind = if !is_named && Encoding::for_bom(head).is_none() && has_wide_characters(head) {
+            Some(
+                "is UTF-16 without a byte-order mark, or has zero bytes; write --encoding utf-16le or --encoding \
+                 utf-16be, or --dialect dump to store the bytes",
+            )
+        } else {
+            shells::binary(head).filter(|_| options.dialect != Some(Dialect::Dump))
         };
-        let path = path.to_owned();
-        let (encoding, has_bom) =
-            input.encoding().map_err(|source| SourceError::Read { path: path.clone(), source })?;
+        if let Some(kind) = kind {
+            return Err(SourceError::OtherFormat { path, kind });
+        }
+        let input = match (options.dialect, options.encoding) {
+            (Some(Dialect::Dump), None) => Decoded::verbatim(input),
+            (_, encoding) => Decoded::new(input, encoding).map_err(unreadable)?,
+        };
+        let (encoding, has_bom) = (input.encoding, input.has_bom);
         let shape = Shape::Pairs(options.dialect.unwrap_or(Dialect::Editor));
         let mut source =
             Self { path, is_lasting, ignores_buckets: false, shape, start: 0, encoding, has_bom, copy: None };
         if !is_lasting || encoding != UTF_8 {
-            source.copy = Some(Arc::new(source.copy_of(input)?));
+            source.copy = Some(Arc::new(source.copy_of(BufReader::with_capacity(1 << 16, input))?));
         }
         (source.shape, source.start) = detect(&source, options)?;
         Ok(source)
@@ -135,7 +152,7 @@ impl Source {
 
     /// Copies the input into a temporary file. Stops at an endless line, so that the copy does not fill the disk. The
     /// end of a JSON object counts as a line end.
-    fn copy_of(&self, mut input: Decoded<impl Read>) -> Result<File, SourceError> {
+    fn copy_of(&self, mut input: impl BufRead) -> Result<File, SourceError> {
         let failed = |source| SourceError::Copy { source };
         let (mut copy, mut line, mut line_bytes) = (tempfile::tempfile().map_err(failed)?, 1, 0);
         loop {
@@ -184,9 +201,19 @@ impl Source {
 
     /// Opens the file at `start`.
     pub(crate) fn records(&self, start: FileOffset) -> Result<Records, SourceError> {
-        let (cursor, room) = (self.cursor(start.bytes.max(self.start))?, BytesMut::new());
+        let (mut cursor, room) = (self.cursor(start.bytes.max(self.start))?, BytesMut::new());
         let (source, count) = (self.clone(), start.lines);
-        Ok(Records { source, cursor, count, room, kept_carriage_return: false, dropped_metadata: false })
+        let syntax = match &self.shape {
+            Shape::Objects(frame, _) | Shape::Export(frame, _) => {
+                cursor.is_in_array = count > 0 && *frame != Frame::None;
+                None
+            }
+            Shape::Table(syntax, _) => Some(*syntax),
+            Shape::Jsonl | Shape::Pairs(Dialect::Dump | Dialect::Editor) => None,
+            Shape::Pairs(dialect) => Some(Syntax { delimiter: '\t', is_padded: false, dialect: Some(*dialect) }),
+        };
+        let splitter = syntax.map(Splitter::new);
+        Ok(Records { source, cursor, splitter, count, room, kept_carriage_return: false, dropped_metadata: false })
     }
 
     /// Returns the number of the line at the offset `bytes`. A record can have several lines.
@@ -209,42 +236,39 @@ impl Source {
 
 impl Records {
     fn read(&mut self) -> Result<Option<Placed>, LineError> {
-        let mut record = match &self.source.shape {
-            Shape::Jsonl => {
+        let mut record = match (&self.source.shape, &mut self.splitter) {
+            (Shape::Jsonl, _) => {
                 let Some((line, _)) = self.cursor.line(LINE_BYTES_MAX)? else { return Ok(None) };
                 jsonl::decode(line)?
             }
-            Shape::Objects(frame, key) => {
+            (Shape::Objects(frame, key), _) => {
                 let bytes_max = if key.is_some() { ROW_BYTES_MAX } else { LINE_BYTES_MAX };
-                let Some(object) = self.cursor.object(*frame, bytes_max)? else { return Ok(None) };
+                let Some(object) = self.cursor.object(frame, bytes_max)? else { return Ok(None) };
                 match key {
                     Some(key) => pair(Fields::of(object)?.keys(key)?, compact(object), &mut self.room),
                     None => jsonl::decode(object)?,
                 }
             }
-            Shape::Export(frame, export) => {
-                let Some(object) = self.cursor.object(*frame, ROW_BYTES_MAX)? else { return Ok(None) };
+            (Shape::Export(frame, export), _) => {
+                let Some(object) = self.cursor.object(frame, ROW_BYTES_MAX)? else { return Ok(None) };
                 let entry = export.decode(object)?;
                 self.dropped_metadata = entry.has_metadata;
                 pair(entry.key, entry.value, &mut self.room)
             }
-            Shape::Table(syntax, columns) => {
-                let Some(fields) = self.cursor.row(*syntax)? else { return Ok(None) };
+            (Shape::Table(_, columns), Some(splitter)) => {
+                let Some(fields) = self.cursor.row(splitter)? else { return Ok(None) };
                 if matches!(&fields[..], [only] if shells::is_footer(only, self.count)) && self.cursor.is_at_end()? {
                     return Ok(None);
                 }
                 let (key, value) = columns.decode(&fields)?;
                 pair(key, value, &mut self.room)
             }
-            Shape::Pairs(dialect @ (Dialect::Spreadsheet | Dialect::Plain)) => {
-                let syntax = Syntax { delimiter: '\t', is_padded: false, dialect: Some(*dialect) };
-                let Some(fields) = self.cursor.row(syntax)? else {
-                    return Ok(None);
-                };
+            (_, Some(splitter)) => {
+                let Some(fields) = self.cursor.row(splitter)? else { return Ok(None) };
                 let (key, value) = tsv::key_and_value(fields.iter().map(String::as_str))?;
                 pair(key, value, &mut self.room)
             }
-            Shape::Pairs(Dialect::Dump | Dialect::Editor) => {
+            (_, None) => {
                 let Some((line, _)) = self.cursor.line(ROW_BYTES_MAX)? else { return Ok(None) };
                 self.kept_carriage_return = line.ends_with('\r');
                 let (key, value) = tsv::decode(line)?;
@@ -285,6 +309,12 @@ pub(crate) fn progress_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".progress");
     name.into()
+}
+
+/// Whether the first line has a separator or a line end as UTF-16 writes them. Such text may be valid UTF-8 too.
+fn has_wide_characters(head: &[u8]) -> bool {
+    let end = memchr::memchr(b'\n', head).map_or(head.len(), |at| head.len().min(at + 2));
+    head[..end].as_chunks().0.iter().any(|unit| matches!(unit, [byte, 0] | [0, byte] if b"\t\n\r,;:|".contains(byte)))
 }
 
 #[cfg(test)]

@@ -1,29 +1,27 @@
 //! The first pass over a file of records: it finds every wrong line, and what is allowed but probably not meant.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use quorate_protocol::Body;
 use serde::de::IgnoredAny;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::Record;
 use super::csv::Columns;
-use super::detect::{Dialect, FileOptions, Shape};
+use super::cursor::LineError;
+use super::detect::{Dialect, FileOptions, Shape, is_name_of_key};
 use super::dynamodb::DynamoDbError;
 use super::exports::{Base64Evidence, Export, ExportError};
 use super::jsonl::{self, JsonlError};
 use super::objects::Frame;
 use super::pieces::Piece;
+use super::repeats::{HASHES_MAX, Hashes, Repeats};
 use super::source::{FileOffset, Placed, Records, Source, SourceError};
 use super::tsv::{TsvError, escaped};
 
 /// More buckets than any cluster has.
 const BUCKETS_MAX: usize = 1 << 16;
-
-/// Keys that are remembered, to notice one that comes twice.
-const REMEMBERED_KEYS_MAX: usize = 1 << 20;
 
 /// A summary of the contents of a file.
 #[derive(Debug, Default)]
@@ -32,7 +30,7 @@ pub(super) struct Survey {
     pub(super) end: FileOffset,
     /// One warning for each kind of doubt, with the first line that raises the doubt.
     pub(super) warnings: Vec<String>,
-    /// Records that replace an earlier one, as far as their keys are remembered.
+    /// Records that replace an earlier one.
     pub(super) repeated: u64,
     /// The buckets that records name, up to [`BUCKETS_MAX`].
     buckets: BTreeSet<String>,
@@ -56,26 +54,22 @@ pub(super) struct Survey {
 enum Doubt {
     #[error("the line ends are mixed, so this value ends with a carriage return; --dialect editor drops it")]
     CarriageReturn,
-    #[error("the quotes around a field are stored too; --dialect spreadsheet drops them")]
+    #[error("the quotes around a field are stored too, as a dump needs; --dialect spreadsheet drops them")]
     Quotes,
-    #[error("a backslash was read as an escape; --dialect plain keeps it, as JSON and paths of Windows need")]
+    #[error("a backslash was read as an escape, as a dump needs; --dialect plain keeps it, for JSON and paths")]
     Escape,
     #[error("the quotes around a field are dropped; --dialect plain stores them")]
     DroppedQuotes,
     #[error("a backslash is stored as it is; --dialect editor reads the escapes of MySQL and PostgreSQL")]
     KeptEscape,
+    #[error("two backslashes are stored as two; if cqlsh wrote the file, --dialect cqlsh makes one of them")]
+    DoubledBackslash,
     #[error("this looks like a header or a title, and is stored as a record; see --key-column and --skip-lines")]
     Header,
-    #[error("the header above this row looks like a record, and is not stored; add a header, or name the --columns")]
-    NoHeader,
     #[error("this looks like a row of totals, and is stored as a record")]
     Total,
     #[error("the key begins or ends with a space, which is stored too")]
     Space,
-    #[error("the row replaces an earlier one with the same key; --key-column names other columns, or several: a,b")]
-    Twice,
-    #[error("the rest of this collection is missing; it is stored in part")]
-    Unfinished,
     #[error("the key has a lease in etcd, and is stored without an expiry")]
     Lease,
     #[error("the key has flags in Consul, which are not stored")]
@@ -94,20 +88,22 @@ impl Survey {
     /// # Errors
     /// The first line that is no record; or the file has content, and nothing to store.
     pub(super) fn of(source: &Source, options: &FileOptions) -> Result<Self, SourceError> {
-        let (mut survey, mut keys) = (Self::default(), HashSet::new());
+        let (mut survey, mut hashes) = (Self::default(), Hashes::default());
         let mut records = source.records(FileOffset::default())?;
         while let Some(Placed { end, record }) = records.next().transpose()? {
-            let doubt = Doubt::of(&record, &records, &source.shape, options, end.lines == 1);
-            if doubt == Some(Doubt::Quotes) && source.shape == Shape::Pairs(Dialect::Editor) {
-                return Err(source.wrong(records.cursor.begun, TsvError::Quotes.into()));
+            let is_edited = source.shape == Shape::Pairs(Dialect::Editor);
+            match Doubt::of(&record, &records, &source.shape, options, end.lines == 1) {
+                Some(Doubt::Quotes) if is_edited => {
+                    return Err(source.wrong(records.cursor.begun, TsvError::Quotes.into()));
+                }
+                Some(Doubt::Escape) if is_edited => {
+                    return Err(source.wrong(records.cursor.begun, TsvError::Backslash.into()));
+                }
+                Some(doubt) => survey.raise(doubt, records.cursor.begun),
+                None => {}
             }
-            let is_repeated = is_repeated(&record, &mut keys);
-            if is_repeated && matches!(source.shape, Shape::Export(_, Export::DynamoDb(_))) {
-                return Err(source.wrong(records.cursor.begun, DynamoDbError::Repeated.into()));
-            }
-            survey.repeated += u64::from(is_repeated);
-            for doubt in doubt.into_iter().chain(is_repeated.then_some(Doubt::Twice)) {
-                survey.raise(doubt, records.cursor.begun);
+            if end.lines <= HASHES_MAX as u64 {
+                hashes.add(&record, records.cursor.begun, (0, 1));
             }
             if end.lines == 1 {
                 survey.first_begun = records.cursor.begun;
@@ -129,6 +125,18 @@ impl Survey {
         if records.cursor.has_more_pages {
             survey.raise(Doubt::MorePages, records.cursor.begun);
         }
+        let repeats = match survey.end.lines.div_ceil(HASHES_MAX as u64) {
+            ..=1 => Repeats::default().and(hashes),
+            shares => Repeats::in_shares(source, shares)?,
+        };
+        if let Some((later, earlier)) = repeats.first.filter(|_| !options.keep_last) {
+            let error = match source.shape {
+                Shape::Export(_, Export::DynamoDb(_)) => DynamoDbError::Repeated.into(),
+                _ => LineError::Repeated { earlier: source.line_behind(earlier)? },
+            };
+            return Err(source.wrong(later, error));
+        }
+        survey.repeated = repeats.count;
         survey.conclude(source, options)?;
         Ok(survey)
     }
@@ -160,8 +168,8 @@ impl Survey {
             }
             _ => {}
         }
-        for (_, begun) in std::mem::take(&mut self.unfinished).into_values() {
-            self.raise(Doubt::Unfinished, begun);
+        if let Some((_, begun)) = self.unfinished.values().next() {
+            return Err(source.wrong(*begun, JsonlError::Unfinished.into()));
         }
         for (doubt, (bytes, count)) in &self.doubts {
             let more = if *count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
@@ -237,11 +245,14 @@ impl Doubt {
             Shape::Jsonl | Shape::Objects(..) => None,
             Shape::Export(_, Export::Etcd) => records.dropped_metadata.then_some(Self::Lease),
             Shape::Export(..) => records.dropped_metadata.then_some(Self::Flags),
-            Shape::Table(syntax, columns) => {
-                let of_dialect = || Self::of_dialect(record, records.cursor.dropped_quotes);
-                let is_below_header = is_first && options.columns.is_empty();
-                Self::of_row(record, columns, is_below_header).or_else(|| syntax.is_uncertain().then(of_dialect)?)
-            }
+            Shape::Table(syntax, columns) => Self::of_row(record, columns, is_first && options.columns.is_empty())
+                .or_else(|| {
+                    if syntax.is_uncertain() {
+                        return Self::of_dialect(record, records.cursor.dropped_quotes);
+                    }
+                    let has_two = syntax.dialect.is_none() && records.cursor.has_two_backslashes();
+                    has_two.then_some(Self::DoubledBackslash)
+                }),
             Shape::Pairs(_) if options.dialect.is_some() => None,
             Shape::Pairs(_) if records.kept_carriage_return => Some(Self::CarriageReturn),
             Shape::Pairs(dialect) => Self::of_pair(record, *dialect, is_first),
@@ -263,8 +274,7 @@ impl Doubt {
             return Some(Self::Escape);
         }
         let is_title = || record.values.iter().filter_map(Body::value).all(|value| value.is_empty());
-        let last_word = || record.key.rsplit(|byte| b"_ ".contains(byte)).next().unwrap_or_default();
-        let is_name = || is_one_of(last_word(), &["id", "key", "name", "code", "sku", "uuid", "email"]);
+        let is_name = || is_name_of_key(&String::from_utf8_lossy(&record.key));
         (is_first && (is_title() || is_name())).then_some(Self::Header)
     }
 
@@ -277,24 +287,13 @@ impl Doubt {
 
     fn of_row(record: &Record, columns: &Columns, is_first: bool) -> Option<Self> {
         let (key, name) = (String::from_utf8_lossy(&record.key), columns.key.names.first()?);
-        let without_digits = |text: &str| text.replace(char::is_numeric, "");
-        let is_like_key = || name.contains(char::is_numeric) && without_digits(name) == without_digits(&key);
-        let has_data =
-            || columns.names.iter().any(|name| name.parse().is_ok_and(f64::is_finite) || name.find('@') > Some(0));
         let doubts = [
-            (is_first && (has_data() || is_like_key()), Self::NoHeader),
             (key == *name || (is_first && is_one_of(&record.key, &["id", "key"])), Self::Header),
             (key.trim() != key, Self::Space),
             (is_one_of(&record.key, &["total", "totals", "grand total", "sum"]), Self::Total),
         ];
         doubts.into_iter().find_map(|(is_raised, doubt)| is_raised.then_some(doubt))
     }
-}
-
-fn is_repeated(record: &Record, keys: &mut HashSet<u64>) -> bool {
-    let hash = xxh3_64_with_seed(&record.key, record.bucket.as_ref().map_or(0, |name| xxh3_64(name.as_bytes())));
-    let is_new = if keys.len() < REMEMBERED_KEYS_MAX { keys.insert(hash) } else { !keys.contains(&hash) };
-    !is_new && record.piece.is_none_or(|piece| piece.offset == 0)
 }
 
 fn is_one_of(key: &[u8], words: &[&str]) -> bool {

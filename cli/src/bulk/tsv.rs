@@ -16,7 +16,7 @@
 
 use std::borrow::Cow;
 
-use quorate_text::BOM;
+use crate::input::BOM;
 
 /// The escaped characters, each with the text that follows the backslash.
 const ESCAPES: [(&str, &str); 5] = [("\t", "t"), ("\n", "n"), ("\r", "r"), ("\\", "\\"), (BOM, "u{feff}")];
@@ -43,6 +43,8 @@ pub(crate) enum TsvError {
     Escape,
     #[error("a field is in quotes; write --dialect spreadsheet to drop them, or --dialect editor to store them")]
     Quotes,
+    #[error("a field has a backslash; write --dialect editor to read it as an escape, or --dialect plain to store it")]
+    Backslash,
 }
 
 /// Writes one record, with its line feed, to the end of `line`.

@@ -8,7 +8,7 @@ use nix::sys::resource::{Resource, getrlimit};
 use quorate_checker::format::{self, ReadError};
 use quorate_checker::history::History;
 use quorate_checker::transactions::Transaction;
-use quorate_text::{Decoded, Limits, Lines, shortened};
+use quorate_config::shortened;
 
 use crate::bulk::jsonl::Mistake;
 use crate::error::CliError;
@@ -40,8 +40,10 @@ struct Malformed {
 enum Problem {
     #[error(transparent)]
     Read(#[from] io::Error),
-    #[error("{0}; a history is checked in memory. Record a shorter one, or raise --size-max")]
-    Large(io::Error),
+    #[error(
+        "it is larger than the limit of {0}; a history is checked in memory. Record a shorter one, or raise --size-max"
+    )]
+    Large(bytesize::ByteSize),
     #[error("it has more than the limit of {0} reads and writes; raise --size-max")]
     Accesses(u64),
     #[error(transparent)]
@@ -56,20 +58,21 @@ enum Problem {
 pub(super) fn read(path: &Path, bytes_max: Option<u64>) -> Result<Input, CliError> {
     let bytes_max = bytes_max.unwrap_or_else(|| (memory_bytes() / MEMORY_PER_BYTE).next_multiple_of(1 << 20));
     let path = path.to_owned();
-    parse(&path, Limits { line_bytes_max: LINE_BYTES_MAX, bytes_max }).map_err(|problem| match problem {
-        Problem::Read(error) if error.kind() == io::ErrorKind::FileTooLarge => {
-            CliError::usage(Malformed { path, problem: Problem::Large(error) })
-        }
+    parse(&path, bytes_max).map_err(|problem| match problem {
         Problem::Read(source) => CliError::Unreadable { path, source },
         problem => CliError::usage(Malformed { path, problem }),
     })
 }
 
-fn parse(path: &Path, limits: Limits) -> Result<Input, Problem> {
+fn parse(path: &Path, bytes_max: u64) -> Result<Input, Problem> {
     let (mut operations, mut transactions, mut is_first) = (format::Reader::default(), Vec::new(), true);
-    let (mut accesses, accesses_max) = (0, limits.bytes_max / ACCESS_BYTES_MIN);
-    for (line, text) in (1..).zip(Lines::new(Decoded::new(File::open(path)?, None), limits)) {
+    let (mut bytes, mut accesses, accesses_max) = (0, 0, bytes_max / ACCESS_BYTES_MIN);
+    for (line, text) in (1..).zip(crate::input::lines(File::open(path)?, LINE_BYTES_MAX)?) {
         let text = text?;
+        bytes += text.len() as u64 + 1;
+        if bytes > bytes_max {
+            return Err(Problem::Large(bytesize::ByteSize(bytes_max)));
+        }
         if text.trim_ascii().is_empty() {
             continue;
         }

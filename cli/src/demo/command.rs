@@ -1,128 +1,290 @@
-//! The commands of the demo's prompt, as text and as values.
+//! The commands of the demo's prompt. The doc comments of [`Command`] are what `help` prints.
 //!
 //! A line is words separated by blanks; quotes keep blanks together. Nothing is sent before the whole line is
 //! understood.
 
 use std::collections::BTreeSet;
-use std::fmt;
+use std::error::Error;
 use std::str::FromStr;
 use std::time::Duration;
 
-use bytes::Bytes;
-use quorate_client::{ContextTextError, Expect, OpId, OpIdTextError, TokenTextError};
-use quorate_lab::cluster::{InvalidFault, Pair, read_signed_ms, read_time};
-use quorate_protocol::api::bucket::{BucketName, InvalidBucketName};
-use quorate_protocol::api::failure::Reason;
-use quorate_protocol::{InvalidLevel, ScopedLevel};
-use quorate_ring::{InvalidRegion, NodeId, NodeIdError, Region};
+use clap::{Arg, Args, CommandFactory, Parser};
+use quorate_client::{OpId, Token};
+use quorate_lab::cluster::{Pair, read_signed_ms, read_time};
+use quorate_protocol::api::bucket::BucketName;
+use quorate_protocol::{Level, ScopedLevel};
+use quorate_ring::{NodeId, Region};
 
-use super::manual::{self, Entry};
-use crate::args::refusal::nearest;
+use crate::args::refusal::{Refusal, nearest};
 use crate::args::synonyms::synonym_of;
-use crate::kv::{ExpectText, ExpectTextError, Wanted, WriteOptions};
-use crate::output::text::InvalidInput;
+use crate::input::{WordsError, words};
+use crate::kv::{ExpectText, Repeat, WriteOptions};
 
-/// The text that `help` prints.
-pub(super) const HELP: &str = "\
-get K            put K V            del K            siblings K
-mget K K ..      mput K V K V ..    many keys at once, each with its own outcome
-cas K --expect absent|value:V|token:T --set V (or --delete)       incr K [NUMBER]
-expire K 30s     the value is there for so long       persist K        it stays            ttl K    how long
-SADD K M         SMEMBERS K         HSET K F V       ZADD K 1 M       RPUSH K V ..     as in Redis; `help call`
-scan             keys                count              --prefix P; of scan and keys also --after K, --limit NUMBER
-watch K          tells what K holds, and again whenever that changes; or --prefix P         unwatch          tells no \
-    more
-lock NAME        takes a lock, which nobody else can have until `unlock NAME`; --ttl 10s
-outcome OP-ID --key K [--settle]     what became of an operation; --settle: a linearizable one is not applied later
-                 options: --level L  --bucket B  --explain  --via n2 (ask that node and no other);
-                 of put and del also --context C, --concurrent, --fence TOKEN (of a lock); of put and cas --ttl 30s
-                 cas and incr are linearizable and take no level; they and put and del take --op-id OP-ID, to retry
-                 levels: any (writes only), one, within:2s, local_quorum, r2w1, quorum, each_quorum, all, linearizable
-level L          the level of commands that name none; `level` alone shows it
-
-kill n2          SIGKILL, as in a crash            restart n2       start it on its own data, wait until it is back
-pause n2         SIGSTOP: it is there and silent   resume n2        let it go on
-
-add [n4]         a new node joins, and keys move to it
-remove n1        its keys move to the others, and it is stopped
-replace n2 [n5]  a new node takes the place of n2, also if n2 is dead
-
-partition n1|n2,n3   lose messages between the sides; a node that is not named stays with everybody
-partition n1>n2      lose messages from n1 to n2 only
-slow n3 200ms    messages from n3 arrive later     latency n1-n2 80ms   a round trip between the two takes that long
-skew n2 +3s      its wall clock is wrong           heal             mend all of these; kill and pause stay
-
-region us        with --regions: move the client   cut us           cut a region off with its clients, until `heal`
-                 also kill us, restart us, add us, latency eu-us 60ms, and the level local_quorum@us
-ring [K]         where keys live, or where K does  status           how the nodes are
-help [COMMAND]   this, or more on one command      quit             stop the cluster
-
+/// What `help` prints below the list of commands.
+const AFTER_HELP: &str = "\
+`help COMMAND` shows the arguments and options of a command, such as --level, --explain and --via.
+Levels: any (writes only), one, within:2s, local_quorum, r2w1, quorum, each_quorum, all, linearizable.
 In a script, a line that begins with ! must fail, and # begins a comment.";
 
+/// Stands before a word such as `-inf`, which the parser would take for short options. The prompt has none.
+const NO_OPTION: char = '\0';
+
+/// Why a word is not the value that its place asks for.
+type WrongWord = Box<dyn Error + Send + Sync>;
+
 /// The command that a line of input asks for.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Parser)]
+#[command(multicall = true, disable_help_flag = true, disable_help_subcommand = true, color = clap::ColorChoice::Never)]
+#[command(help_template = "{subcommands}{after-help}", after_help = AFTER_HELP)]
 pub(super) enum Command {
+    /// Shows the value of a key: get cart
     Get(Target),
-    Put { target: Target, value: Bytes, options: WriteOptions },
-    Del { target: Target, options: WriteOptions },
-    Mget { target: Target, keys: Vec<String> },
-    Mput { target: Target, pairs: Vec<[String; 2]> },
+    /// Gives a key a value: put cart "milk and tea"
+    Put {
+        #[command(flatten)]
+        target: Target,
+        #[arg(value_parser = text)]
+        value: String,
+        /// The value is there for so long.
+        #[arg(long, value_name = "30s", value_parser = time)]
+        ttl: Option<Duration>,
+        #[command(flatten)]
+        options: WriteOptions,
+    },
+    /// Deletes a key.
+    Del {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        options: WriteOptions,
+    },
+    /// Shows all values of a key, who wrote them, and the context that replaces them.
     Siblings(Target),
-    Cas { target: Target, expect: Expect, body: Option<Bytes>, options: WriteOptions },
-    Incr { target: Target, by: i64, op: Option<OpId> },
-    Expire { target: Target, ttl: Option<Duration>, op: Option<OpId> },
+    /// Shows the values of many keys.
+    Mget(Words),
+    /// Gives many keys a value, each with its own outcome: mput a 1 b 2
+    Mput(Words),
+    /// Sets or deletes a key if it is as expected: cas seat --expect absent --set kim
+    #[command(mut_arg("level", always_linearizable))]
+    Cas(Cas),
+    /// Adds to the number that a key holds, exactly once.
+    #[command(mut_arg("level", always_linearizable))]
+    Incr {
+        #[command(flatten)]
+        change: Change,
+        #[arg(value_name = "NUMBER", default_value_t = 1, value_parser = |word: &str| bare(word).parse::<i64>())]
+        by: i64,
+    },
+    /// Has the value of a key expire after a time: expire cart 30s
+    #[command(mut_arg("level", always_linearizable))]
+    Expire {
+        #[command(flatten)]
+        change: Change,
+        #[arg(value_name = "TIME", value_parser = time)]
+        ttl: Duration,
+    },
+    /// Has the value of a key stay.
+    #[command(mut_arg("level", always_linearizable))]
+    Persist(Change),
+    /// Shows how long the value of a key is still there.
     Ttl(Target),
-    Call { target: Target, words: Vec<String> },
-    Outcome { target: Target, op: OpId, settle: bool },
-    Scan { target: Target, wanted: Wanted, shows: Shows },
-    Watch { target: Target, is_prefix: bool },
+    /// Runs a Redis command on one key. Those of collections need no `call`: SADD cart milk
+    Call(Words),
+    /// Says what became of an operation whose outcome was unknown.
+    #[command(mut_arg("level", always_linearizable))]
+    Outcome {
+        #[arg(value_name = "OP-ID")]
+        op: OpId,
+        /// The key that the operation was about.
+        #[arg(long, value_parser = text)]
+        key: String,
+        /// If it was not applied, see to it that it never is (linearizable operations only).
+        #[arg(long)]
+        settle: bool,
+        #[command(flatten)]
+        route: Route,
+    },
+    /// Shows keys and values, in byte order.
+    Scan(Range),
+    /// Shows keys alone, in byte order.
+    Keys(Range),
+    /// Counts keys.
+    #[command(mut_arg("limit", |limit| limit.default_value(None)))]
+    Count(Range),
+    /// Tells what a key holds, and again whenever that changes, while other commands run.
+    Watch {
+        #[arg(value_parser = text, required_unless_present = "prefix")]
+        key: Option<String>,
+        /// Watch all keys that begin so.
+        #[arg(long, value_parser = text, conflicts_with = "key")]
+        prefix: Option<String>,
+        #[command(flatten)]
+        route: Route,
+    },
+    /// Tells nothing more of all keys that are watched.
     Unwatch,
-    Lock { target: Target, ttl: Duration },
-    Unlock(Bytes),
-    Level(Option<ScopedLevel>),
-    Kill(NodeId),
-    Pause(NodeId),
-    Resume(NodeId),
-    Restart(NodeId),
-    Add(Option<NodeId>, Option<Region>),
-    Remove(NodeId),
+    /// Takes a lock, and keeps it. Nobody else can take it meanwhile.
+    #[command(mut_arg("level", always_linearizable))]
+    Lock {
+        #[arg(value_parser = text)]
+        name: String,
+        /// How long the lock outlives a holder that falls silent.
+        #[arg(long, default_value = "10s", value_parser = time)]
+        ttl: Duration,
+        #[command(flatten)]
+        route: Route,
+    },
+    /// Lets the next one have a lock.
+    Unlock {
+        #[arg(value_parser = text)]
+        name: String,
+    },
+    /// Sets the level of commands that name none; alone, shows it.
+    Level { level: Option<ScopedLevel> },
+    /// Ends a node or a region with SIGKILL, as in a crash: kill n2
+    Kill { node: Place },
+    /// Starts a node, or all of a region, on its own data, and waits until the others see it.
+    Restart { node: Place },
+    /// Stops a node: it is there and says nothing (SIGSTOP).
+    Pause { node: NodeId },
+    /// Lets a paused node go on.
+    Resume { node: NodeId },
+    /// Starts a new node, by default in the client's region. Keys move to it while reads and writes go on.
+    Add { node: Option<Place>, region: Option<Region> },
+    /// Lets a node go: its keys move to the others, then it is stopped.
+    Remove { node: NodeId },
+    /// Starts a new node, which takes the place of another one, dead or alive.
     Replace { node: NodeId, with: Option<NodeId> },
-    Partition(Vec<BTreeSet<NodeId>>),
-    OneWay { from: NodeId, to: NodeId },
-    Slow { node: NodeId, delay: Duration },
-    Latency { pair: Between, round_trip: Duration },
-    Skew { node: NodeId, skew_ms: i64 },
-    Region(Option<Region>),
-    Cut(Region),
-    KillRegion(Region),
-    RestartRegion(Region),
+    /// Loses messages between the sides, or in one direction: partition n1|n2,n3, or n1>n2
+    Partition { sides: Sides },
+    /// Messages from a node to the others arrive so much later: slow n3 200ms
+    Slow {
+        node: NodeId,
+        #[arg(value_parser = time)]
+        delay: Duration,
+    },
+    /// Lengthens a round trip: latency n1-n2 80ms. Between regions (eu-us), `heal` leaves it.
+    Latency {
+        pair: Between,
+        #[arg(value_parser = time)]
+        round_trip: Duration,
+    },
+    /// Sets a node's wall clock wrong: skew n2 +3s
+    Skew {
+        node: NodeId,
+        #[arg(value_name = "TIME", value_parser = |word: &str| read_signed_ms(bare(word)).ok_or("write +3s or -200ms"))]
+        skew_ms: i64,
+    },
+    /// Moves the client to a region; alone, shows where it is. Locks and watches stay.
+    Region { region: Option<Region> },
+    /// Cuts a region off with its clients, and waits until the nodes have noticed.
+    Cut { region: Region },
+    /// Mends partitions, delays and clocks. What is killed or paused stays so.
     Heal,
-    Ring(Option<Bytes>),
+    /// Shows where keys live, or where one does.
+    Ring {
+        #[arg(value_parser = text)]
+        key: Option<String>,
+    },
+    /// Shows how the nodes are.
     Status,
-    Help(Option<&'static Entry>),
+    /// Shows all commands, or what there is to know of one.
+    #[command(alias = "?")]
+    Help { command: Vec<String> },
+    /// Stops the cluster.
+    #[command(alias = "exit")]
     Quit,
 }
 
-impl Command {
-    /// Returns the region that the command names, directly or in its level.
-    pub(super) fn region(&self) -> Option<Region> {
-        match self {
-            Self::Region(region) | Self::Add(_, region) => *region,
-            Self::Cut(region) | Self::KillRegion(region) | Self::RestartRegion(region) => Some(*region),
-            Self::Level(level) => (*level)?.scope().region(),
-            Self::Get(target)
-            | Self::Siblings(target)
-            | Self::Ttl(target)
-            | Self::Put { target, .. }
-            | Self::Del { target, .. }
-            | Self::Mget { target, .. }
-            | Self::Mput { target, .. }
-            | Self::Call { target, .. }
-            | Self::Scan { target, .. }
-            | Self::Watch { target, .. } => target.level?.scope().region(),
-            _ => None,
-        }
-    }
+// Where a request goes. Doc comments on these structs would replace the descriptions of the commands.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+pub(super) struct Route {
+    /// any (writes only), one, within:2s, local_quorum, r2w1, quorum, each_quorum, all or linearizable.
+    #[arg(long)]
+    pub(super) level: Option<ScopedLevel>,
+    /// The bucket that the key is in.
+    #[arg(long)]
+    pub(super) bucket: Option<BucketName>,
+    /// Ask this node and no other.
+    #[arg(long, value_name = "NODE")]
+    pub(super) via: Option<NodeId>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+pub(super) struct Target {
+    #[arg(value_parser = text)]
+    pub(super) key: String,
+    #[command(flatten)]
+    pub(super) route: Route,
+    /// Tell what each replica did.
+    #[arg(long)]
+    pub(super) explain: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub(super) struct Change {
+    #[command(flatten)]
+    pub(super) target: Target,
+    #[command(flatten)]
+    pub(super) repeat: Repeat,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub(super) struct Cas {
+    #[command(flatten)]
+    pub(super) change: Change,
+    /// What must hold: absent, value:V (the only value), or token:T (nothing has changed since).
+    #[arg(long)]
+    pub(super) expect: ExpectText,
+    /// The value to set.
+    #[arg(long, value_name = "VALUE", value_parser = text, required_unless_present = "delete")]
+    pub(super) set: Option<String>,
+    /// Delete the key.
+    #[arg(long, conflicts_with_all = ["set", "ttl"])]
+    delete: bool,
+    /// The value is there for so long.
+    #[arg(long, value_name = "30s", value_parser = time)]
+    pub(super) ttl: Option<Duration>,
+    /// Do nothing if the key was written with a greater token of a lock.
+    #[arg(long, value_name = "TOKEN")]
+    pub(super) fence: Option<Token>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub(super) struct Words {
+    #[arg(value_parser = text, required = true)]
+    pub(super) words: Vec<String>,
+    #[command(flatten)]
+    pub(super) route: Route,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub(super) struct Range {
+    /// Only keys that begin so.
+    #[arg(long, value_parser = text)]
+    pub(super) prefix: Option<String>,
+    /// Only keys above this one, which need not exist.
+    #[arg(long, value_name = "KEY", value_parser = text)]
+    pub(super) after: Option<String>,
+    /// So many keys at most.
+    #[arg(long, value_name = "NUMBER", default_value = "20")]
+    pub(super) limit: Option<u64>,
+    #[command(flatten)]
+    pub(super) route: Route,
+}
+
+/// One node, or all nodes of a region.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    Node(NodeId),
+    Region(Region),
+}
+
+/// The links that a partition cuts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Sides {
+    Groups(Vec<BTreeSet<NodeId>>),
+    OneWay { from: NodeId, to: NodeId },
 }
 
 /// The two ends of a round trip.
@@ -133,385 +295,136 @@ pub(super) enum Between {
     Regions(String),
 }
 
-/// Selects what a scan shows of the keys that it finds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shows {
-    Values,
-    Keys,
-    Count,
-}
-
-/// How long a lock outlives the prompt if nobody says so.
-const LOCK_TTL: Duration = Duration::from_secs(10);
-
-/// Keys that a scan shows if nobody says how many.
-const SCAN_KEYS: u64 = 20;
-
-/// A key, and the options for working on it. The key of a scan or a batch is empty.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Target {
-    pub(super) key: Bytes,
-    pub(super) bucket: Option<BucketName>,
-    pub(super) level: Option<ScopedLevel>,
-    pub(super) explain: bool,
-    /// The only node to ask; by default the client finds one that answers.
-    pub(super) via: Option<NodeId>,
-}
-
 /// The line asks for nothing that there is. Nothing was done.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CommandError {
     #[error(transparent)]
-    Words(#[from] crate::output::text::WordsError),
-    #[error("there is no command {word:?}; {}`help` lists all", Meant(word))]
+    Words(#[from] WordsError),
+    #[error("there is no command {word:?}; {}`help` lists all", meant(word))]
     Unknown { word: String },
-    #[error("{usage} is how it is written")]
-    Usage { usage: String },
-    #[error("{command} takes no {option}; `help` shows what it takes")]
-    Option { command: String, option: String },
-    #[error("--context and --concurrent exclude each other")]
-    Replaces,
-    #[error(transparent)]
-    Token(#[from] TokenTextError),
-    #[error("{option} needs a value")]
-    NoValue { option: &'static str },
-    #[error(transparent)]
-    Level(#[from] InvalidLevel),
-    #[error(transparent)]
-    Expect(#[from] ExpectTextError),
-    #[error(transparent)]
-    OpId(#[from] OpIdTextError),
-    #[error("{text:?} is no whole number")]
-    Number { text: String },
-    #[error(transparent)]
-    Input(#[from] InvalidInput),
-    #[error(transparent)]
-    Bucket(#[from] InvalidBucketName),
-    #[error("that is no context; `siblings K` shows the one of a key")]
-    Context(#[from] ContextTextError),
-    #[error("{text:?} is no node: {source}")]
-    Node { text: String, source: NodeIdError },
-    #[error("{text:?} is no time; write 200ms or 3s")]
-    Time { text: String },
-    #[error(transparent)]
-    Fault(#[from] InvalidFault),
-    #[error(transparent)]
-    Region(#[from] InvalidRegion),
-    #[error(transparent)]
-    Range(#[from] Reason),
+    #[error("{}\n  {usage}", refusal.to_string().replace(NO_OPTION, "").replace(r"\0", ""))]
+    Arguments { refusal: Refusal, usage: String },
 }
 
-/// Displays the command that an unknown word may have meant. The word may be a command of another store, or a
-/// misspelling of ours.
-struct Meant<'a>(&'a str);
+impl Command {
+    /// Returns the parser of the command with this name or alias. A Redis command on a collection is a `call`.
+    pub(super) fn named(word: &str) -> Result<clap::Command, CommandError> {
+        let name = word.to_ascii_lowercase(); // as those write who come from Redis
+        let (all, is_call) = (Self::command(), quorate_gateway::is_collection_command(&name));
+        let found = all.find_subcommand(&name).or_else(|| all.find_subcommand("call").filter(|_| is_call)).cloned();
+        let found = found.map(|command| command.disable_help_flag(true));
+        found.ok_or_else(|| CommandError::Unknown { word: word.to_owned() })
+    }
 
-impl fmt::Display for Meant<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let nearest = || nearest(self.0, manual::ENTRIES.iter().map(|entry| entry.name));
-        synonym_of(self.0).or_else(nearest).map_or(Ok(()), |meant| write!(f, "here it is `{meant}`; "))
+    /// Returns the region that the command names, directly or in its level.
+    pub(super) fn region(&self) -> Option<Region> {
+        let route = match self {
+            Self::Kill { node: Place::Region(region) }
+            | Self::Restart { node: Place::Region(region) }
+            | Self::Add { node: Some(Place::Region(region)), .. }
+            | Self::Cut { region } => return Some(*region),
+            Self::Region { region } | Self::Add { region, .. } => return *region,
+            Self::Level { level } => return (*level)?.scope().region(),
+            Self::Get(target) | Self::Siblings(target) | Self::Ttl(target) => &target.route,
+            Self::Put { target, .. } | Self::Del { target, .. } => &target.route,
+            Self::Mget(words) | Self::Mput(words) | Self::Call(words) => &words.route,
+            Self::Scan(range) | Self::Keys(range) | Self::Count(range) => &range.route,
+            Self::Watch { route, .. } => route,
+            _ => return None,
+        };
+        route.level?.scope().region()
     }
 }
 
 impl FromStr for Command {
     type Err = CommandError;
 
-    fn from_str(line: &str) -> Result<Self, Self::Err> {
-        let words = crate::output::text::words(line)?;
-        let Some((name, rest)) = words.split_first() else { return Err(CommandError::Unknown { word: String::new() }) };
-        let rest: Vec<&str> = rest.iter().map(String::as_str).collect();
-        let name = name.to_ascii_lowercase(); // as those write who come from Redis
-        match (name.as_str(), rest.as_slice()) {
-            ("get" | "put" | "del" | "siblings" | "ttl", rest) => about_a_key(&name, rest),
-            ("mget" | "mput", rest) => batch(&name, rest),
-            ("cas", rest) => cas(rest),
-            ("incr", rest) => incr(rest),
-            ("expire" | "persist", rest) => expire(&name, rest),
-            ("call", rest @ [_, ..]) => call(None, rest),
-            (name, rest) if quorate_gateway::is_collection_command(name) => call(Some(name), rest),
-            ("outcome", rest) => outcome(rest),
-            ("scan", rest) => scan("scan", Shows::Values, rest),
-            ("keys", rest) => scan("keys", Shows::Keys, rest),
-            ("count", rest) => scan("count", Shows::Count, rest),
-            ("watch", rest) => watch(rest),
-            ("unwatch", []) => Ok(Self::Unwatch),
-            ("lock", rest) => lock(rest),
-            ("unlock", [name]) => Ok(Self::Unlock(Bytes::copy_from_slice(name.as_bytes()))),
-            ("level", []) => Ok(Self::Level(None)),
-            ("level", [level]) => Ok(Self::Level(Some(level.parse()?))),
-            ("region", []) => Ok(Self::Region(None)),
-            ("region", [region]) => Ok(Self::Region(Some(region.parse()?))),
-            ("cut", [region]) => Ok(Self::Cut(region.parse()?)),
-            ("kill", [region]) if is_region(region) => Ok(Self::KillRegion(region.parse()?)),
-            ("restart", [region]) if is_region(region) => Ok(Self::RestartRegion(region.parse()?)),
-            ("kill", [id]) => Ok(Self::Kill(node(id)?)),
-            ("pause", [id]) => Ok(Self::Pause(node(id)?)),
-            ("resume", [id]) => Ok(Self::Resume(node(id)?)),
-            ("restart", [id]) => Ok(Self::Restart(node(id)?)),
-            ("add", []) => Ok(Self::Add(None, None)),
-            ("add", [region]) if is_region(region) => Ok(Self::Add(None, Some(region.parse()?))),
-            ("add", [new]) => Ok(Self::Add(Some(node(new)?), None)),
-            ("add", [new, region]) if is_region(region) => Ok(Self::Add(Some(node(new)?), Some(region.parse()?))),
-            ("remove", [id]) => Ok(Self::Remove(node(id)?)),
-            ("replace", [old]) => Ok(Self::Replace { node: node(old)?, with: None }),
-            ("replace", [old, new]) => Ok(Self::Replace { node: node(old)?, with: Some(node(new)?) }),
-            ("partition", rest) => partition(rest),
-            ("slow", [id, delay]) => Ok(Self::Slow { node: node(id)?, delay: time(delay)? }),
-            ("latency", [nodes, round_trip]) => Ok(Self::Latency { pair: pair(nodes)?, round_trip: time(round_trip)? }),
-            ("skew", [id, skew]) => {
-                Ok(Self::Skew { node: node(id)?, skew_ms: read_signed_ms(skew).ok_or_else(|| no_time(skew))? })
-            }
-            ("heal", []) => Ok(Self::Heal),
-            ("ring", []) => Ok(Self::Ring(None)),
-            ("ring", [key]) => Ok(Self::Ring(Some(Bytes::copy_from_slice(key.as_bytes())))),
-            ("status", []) => Ok(Self::Status),
-            ("help" | "?", []) => Ok(Self::Help(None)),
-            ("help" | "?", [word, ..]) => match manual::about(&word.to_ascii_lowercase()) {
-                Some(entry) => Ok(Self::Help(Some(entry))),
-                None => Err(CommandError::Unknown { word: (*word).to_owned() }),
-            },
-            ("quit" | "exit", []) => Ok(Self::Quit),
-            (name, _) => Err(match manual::about(if name == "exit" { "quit" } else { name }) {
-                Some(entry) => usage(entry.usage()),
-                None => CommandError::Unknown { word: words[0].clone() },
-            }),
+    fn from_str(line: &str) -> Result<Self, CommandError> {
+        let mut words = words(line)?;
+        let first = words.first().cloned().unwrap_or_default();
+        let mut parser = Self::named(&first)?;
+        let rest = match parser.get_name() {
+            "call" if !first.eq_ignore_ascii_case("call") => words,
+            // Blanks around the signs do no harm.
+            "partition" => vec![words[1..].concat()],
+            _ => words.split_off(1),
+        };
+        // `-level` is a mistyped option, which the parser refuses.
+        let is_option = |name: &str| parser.get_arguments().any(|argument| argument.get_long() == Some(name));
+        let is_plain = |word: &str| word.starts_with('-') && !word.starts_with("--") && !is_option(&word[1..]);
+        let rest = rest.into_iter().map(|word| if is_plain(&word) { format!("{NO_OPTION}{word}") } else { word });
+        let rest = Vec::from_iter(rest);
+        Self::try_parse_from(std::iter::once(parser.get_name().to_owned()).chain(rest)).map_err(|refusal| {
+            CommandError::Arguments { refusal: Refusal::new(refusal), usage: parser.render_usage().to_string() }
+        })
+    }
+}
+
+impl FromStr for Place {
+    type Err = WrongWord;
+
+    fn from_str(word: &str) -> Result<Self, WrongWord> {
+        Ok(word.parse().map(Self::Node).or_else(|no_node| word.parse().map(Self::Region).or(Err(no_node)))?)
+    }
+}
+
+impl FromStr for Sides {
+    type Err = WrongWord;
+
+    fn from_str(word: &str) -> Result<Self, WrongWord> {
+        if let Some((from, to)) = word.split_once('>') {
+            return Ok(Self::OneWay { from: from.parse()?, to: to.parse()? });
         }
-    }
-}
-
-fn usage(usage: impl Into<String>) -> CommandError {
-    CommandError::Usage { usage: usage.into() }
-}
-
-/// The arguments that follow the name of a command about a key.
-#[derive(Default)]
-struct Arguments {
-    plain: Vec<String>,
-    level: Option<ScopedLevel>,
-    bucket: Option<BucketName>,
-    explain: bool,
-    via: Option<NodeId>,
-    options: WriteOptions,
-    expect: Option<ExpectText>,
-    set: Option<String>,
-    delete: bool,
-    key: Option<String>,
-    settle: bool,
-    wanted: Wanted,
-}
-
-impl Arguments {
-    /// Parses the words after a command, which takes the options that the manual lists for it.
-    fn read(command: &str, words: &[&str]) -> Result<Self, CommandError> {
-        let takes = manual::about(command).map_or(&[][..], |entry| entry.options);
-        let mut read = Self::default();
-        let mut words = words.iter();
-        let mut options = true;
-        while let Some(word) = words.next() {
-            if *word == "--" && options {
-                options = false;
-                continue;
-            }
-            if !options || !word.starts_with("--") {
-                read.plain.push((*word).to_owned());
-                continue;
-            }
-            let unknown = || CommandError::Option { command: command.to_owned(), option: (*word).to_owned() };
-            let option = *takes.iter().find(|option| *option == word).ok_or_else(unknown)?;
-            let mut value = || words.next().copied().ok_or(CommandError::NoValue { option });
-            match option {
-                "--level" => read.level = Some(value()?.parse()?),
-                "--bucket" => read.bucket = Some(value()?.parse()?),
-                "--explain" => read.explain = true,
-                "--via" => read.via = Some(node(value()?)?),
-                "--context" => read.options.context = Some(value()?.parse()?),
-                "--concurrent" => read.options.concurrent = true,
-                "--fence" => read.options.fence = Some(value()?.parse()?),
-                "--ttl" => read.options.ttl = Some(time(value()?)?),
-                "--op-id" => read.options.repeat.op_id = Some(value()?.parse::<OpId>()?),
-                "--expect" => read.expect = Some(value()?.parse()?),
-                "--set" => read.set = Some(value()?.to_owned()),
-                "--delete" => read.delete = true,
-                "--key" => read.key = Some(value()?.to_owned()),
-                "--settle" => read.settle = true,
-                "--prefix" => read.wanted.range.prefix = value()?.to_owned().into(),
-                "--after" => read.wanted.range.after = Some(value()?.to_owned().into()),
-                "--limit" => read.wanted.limit = Some(number(value()?)?),
-                _ => return Err(unknown()),
-            }
+        if !word.contains('|') {
+            return Err("write n1|n2,n3, or n1>n2 for one direction".into());
         }
-        Ok(read)
-    }
-
-    fn target(self, key: String) -> Target {
-        Target { key: key.into(), bucket: self.bucket, level: self.level, explain: self.explain, via: self.via }
+        let groups = word.split('|').map(|group| group.split(',').map(str::parse).collect());
+        Ok(Self::Groups(groups.collect::<Result<_, _>>()?))
     }
 }
 
-fn about_a_key(name: &str, words: &[&str]) -> Result<Command, CommandError> {
-    let mut arguments = Arguments::read(name, words)?;
-    let (options, plain) = (std::mem::take(&mut arguments.options), std::mem::take(&mut arguments.plain));
-    if options.context.is_some() && options.concurrent {
-        return Err(CommandError::Replaces);
-    }
-    match (name, <[String; 1]>::try_from(plain)) {
-        ("get", Ok([key])) => Ok(Command::Get(arguments.target(key))),
-        ("ttl", Ok([key])) => Ok(Command::Ttl(arguments.target(key))),
-        ("siblings", Ok([key])) => Ok(Command::Siblings(arguments.target(key))),
-        ("del", Ok([key])) => Ok(Command::Del { target: arguments.target(key), options }),
-        ("put", Err(plain)) => match <[String; 2]>::try_from(plain) {
-            Ok([key, value]) => Ok(Command::Put { target: arguments.target(key), value: value.into(), options }),
-            Err(_) => Err(usage("put KEY VALUE")),
-        },
-        ("put", Ok(_)) => Err(usage("put KEY VALUE")),
-        ("get", _) => Err(usage("get KEY")),
-        ("ttl", _) => Err(usage("ttl KEY")),
-        ("del", _) => Err(usage("del KEY")),
-        _ => Err(usage("siblings KEY")),
+impl FromStr for Between {
+    type Err = WrongWord;
+
+    fn from_str(word: &str) -> Result<Self, WrongWord> {
+        let (a, b) = word.split_once('-').ok_or("write n1-n2")?;
+        Ok(match a.parse()? {
+            Place::Region(_) => Self::Regions(word.to_owned()),
+            Place::Node(a) => Self::Nodes(Pair::new(a, b.parse()?)?),
+        })
     }
 }
 
-fn batch(name: &str, words: &[&str]) -> Result<Command, CommandError> {
-    let mut arguments = Arguments::read(name, words)?;
-    let plain = std::mem::take(&mut arguments.plain);
-    let target = arguments.target(String::new());
-    match (name, plain.as_chunks()) {
-        ("mget", ([], [])) => Err(usage("mget KEY KEY ..")),
-        ("mget", _) => Ok(Command::Mget { target, keys: plain }),
-        (_, (pairs @ [_, ..], [])) => Ok(Command::Mput { target, pairs: pairs.to_vec() }),
-        _ => Err(usage("mput KEY VALUE KEY VALUE ..")),
-    }
+/// Names the command that an unknown word may have meant: a command of another store, or a misspelling of ours.
+fn meant(word: &str) -> String {
+    let all = Command::command();
+    let meant = synonym_of(word).or_else(|| nearest(word, all.get_subcommands().map(clap::Command::get_name)));
+    meant.map(|meant| format!("here it is `{meant}`; ")).unwrap_or_default()
 }
 
-fn cas(words: &[&str]) -> Result<Command, CommandError> {
-    let usage = || usage("cas KEY --expect absent|value:V|token:T --set V [--ttl 30s], or --delete,");
-    let mut arguments = Arguments::read("cas", words)?;
-    let (expect, set, delete) = (arguments.expect.take(), arguments.set.take(), arguments.delete);
-    let options = std::mem::take(&mut arguments.options);
-    let [key] = <[String; 1]>::try_from(std::mem::take(&mut arguments.plain)).map_err(|_other_number| usage())?;
-    match (expect, set, delete) {
-        (Some(expect), Some(set), false) => Ok(Command::Cas {
-            target: arguments.target(key),
-            expect: expect.expect(false)?,
-            body: Some(set.into()),
-            options,
-        }),
-        (Some(expect), None, true) if options.ttl.is_none() => {
-            Ok(Command::Cas { target: arguments.target(key), expect: expect.expect(false)?, body: None, options })
-        }
-        _ => Err(usage()),
-    }
+fn always_linearizable(level: Arg) -> Arg {
+    level.hide(true).value_parser(|word: &str| {
+        let level = ScopedLevel::from(Level::Linearizable);
+        (word.parse().ok() == Some(level)).then_some(level).ok_or("this command is always linearizable")
+    })
 }
 
-fn incr(words: &[&str]) -> Result<Command, CommandError> {
-    let mut arguments = Arguments::read("incr", words)?;
-    let (op, plain) = (arguments.options.repeat.op_id, std::mem::take(&mut arguments.plain));
-    let (key, by) = match plain.as_slice() {
-        [key] => (key.clone(), 1),
-        [key, by] => (key.clone(), number(by)?),
-        _ => return Err(usage("incr KEY [NUMBER]")),
-    };
-    Ok(Command::Incr { target: arguments.target(key), by, op })
+fn bare(word: &str) -> &str {
+    word.trim_start_matches(NO_OPTION)
 }
 
-fn expire(name: &str, words: &[&str]) -> Result<Command, CommandError> {
-    let mut arguments = Arguments::read(name, words)?;
-    let (op, plain) = (arguments.options.repeat.op_id, std::mem::take(&mut arguments.plain));
-    let (key, ttl) = match (name, plain.as_slice()) {
-        ("expire", [key, ttl]) => (key.clone(), Some(time(ttl)?)),
-        ("persist", [key]) => (key.clone(), None),
-        ("expire", _) => return Err(usage("expire KEY TIME")),
-        _ => return Err(usage("persist KEY")),
-    };
-    Ok(Command::Expire { target: arguments.target(key), ttl, op })
+fn text(word: &str) -> Result<String, std::convert::Infallible> {
+    Ok(bare(word).to_owned())
 }
 
-fn call(name: Option<&str>, words: &[&str]) -> Result<Command, CommandError> {
-    let mut arguments = Arguments::read("call", words)?;
-    let words = name.map(str::to_owned).into_iter().chain(std::mem::take(&mut arguments.plain)).collect();
-    Ok(Command::Call { target: arguments.target(String::new()), words })
-}
-
-fn outcome(words: &[&str]) -> Result<Command, CommandError> {
-    let mut arguments = Arguments::read("outcome", words)?;
-    let (key, settle, plain) = (arguments.key.take(), arguments.settle, std::mem::take(&mut arguments.plain));
-    match (plain.as_slice(), key) {
-        ([op], Some(key)) => Ok(Command::Outcome { op: op.parse::<OpId>()?, target: arguments.target(key), settle }),
-        _ => Err(usage("outcome OP-ID --key KEY [--settle]")),
-    }
-}
-
-fn scan(name: &'static str, shows: Shows, words: &[&str]) -> Result<Command, CommandError> {
-    let mut arguments = Arguments::read(name, words)?;
-    if !arguments.plain.is_empty() {
-        return Err(usage(format!("{name} --prefix P")));
-    }
-    let mut wanted = std::mem::take(&mut arguments.wanted);
-    if shows != Shows::Count {
-        wanted.limit.get_or_insert(SCAN_KEYS);
-    }
-    Ok(Command::Scan { target: arguments.target(String::new()), wanted: wanted.checked()?, shows })
-}
-
-fn watch(words: &[&str]) -> Result<Command, CommandError> {
-    let mut arguments = Arguments::read("watch", words)?;
-    let (prefix, plain) = (std::mem::take(&mut arguments.wanted.range.prefix), std::mem::take(&mut arguments.plain));
-    let (key, is_prefix) = match plain.as_slice() {
-        [key] if prefix.is_empty() => (key.clone().into(), false),
-        [] if !prefix.is_empty() => (prefix, true),
-        _ => return Err(usage("watch KEY, or watch --prefix P,")),
-    };
-    Ok(Command::Watch { target: Target { key, ..arguments.target(String::new()) }, is_prefix })
-}
-
-fn lock(words: &[&str]) -> Result<Command, CommandError> {
-    let mut arguments = Arguments::read("lock", words)?;
-    let ttl = arguments.options.ttl.unwrap_or(LOCK_TTL);
-    let [name] =
-        <[String; 1]>::try_from(std::mem::take(&mut arguments.plain)).map_err(|_other_number| usage("lock NAME"))?;
-    Ok(Command::Lock { target: arguments.target(name), ttl })
-}
-
-fn number<T: FromStr>(text: &str) -> Result<T, CommandError> {
-    text.parse().map_err(|_no_number| CommandError::Number { text: text.to_owned() })
-}
-
-fn partition(words: &[&str]) -> Result<Command, CommandError> {
-    let text = words.concat(); // blanks around the signs do no harm
-    if let Some((from, to)) = text.split_once('>') {
-        return Ok(Command::OneWay { from: node(from)?, to: node(to)? });
-    }
-    if !text.contains('|') {
-        return Err(usage("partition n1|n2,n3, or partition n1>n2 for one direction,"));
-    }
-    let groups = text.split('|').map(|group| group.split(',').map(node).collect());
-    Ok(Command::Partition(groups.collect::<Result<_, _>>()?))
-}
-
-fn node(text: &str) -> Result<NodeId, CommandError> {
-    text.parse().map_err(|source| CommandError::Node { text: text.to_owned(), source })
-}
-
-fn is_region(text: &str) -> bool {
-    text.parse::<Region>().is_ok() && text.parse::<NodeId>().is_err()
-}
-
-fn pair(text: &str) -> Result<Between, CommandError> {
-    let (a, b) = text.split_once('-').ok_or_else(|| usage("latency n1-n2 80ms"))?;
-    Ok(if is_region(a) { Between::Regions(text.to_owned()) } else { Between::Nodes(Pair::new(node(a)?, node(b)?)?) })
-}
-
-fn time(text: &str) -> Result<Duration, CommandError> {
-    read_time(text).ok_or_else(|| no_time(text))
-}
-
-fn no_time(text: &str) -> CommandError {
-    CommandError::Time { text: text.to_owned() }
+fn time(word: &str) -> Result<Duration, &'static str> {
+    read_time(word).ok_or("write a time such as 200ms or 3s")
 }
 
 /// `--latency n1-n2=80ms`: two nodes or regions, and the round trip between them.
-pub(super) fn pair_and_round_trip(text: &str) -> Result<(Between, Duration), CommandError> {
-    let (nodes, round_trip) = text.split_once('=').ok_or_else(|| usage("--latency n1-n2=80ms"))?;
-    Ok((pair(nodes)?, time(round_trip)?))
+pub(super) fn pair_and_round_trip(text: &str) -> Result<(Between, Duration), WrongWord> {
+    let (nodes, round_trip) = text.split_once('=').ok_or("write n1-n2=80ms")?;
+    Ok((nodes.parse()?, time(round_trip)?))
 }
 
 #[cfg(test)]
@@ -522,163 +435,98 @@ mod tests {
         line.parse().unwrap_or_else(|error| panic!("{line}: {error}"))
     }
 
-    fn refused(line: &str) -> String {
-        match line.parse::<Command>() {
-            Ok(command) => panic!("{line}: {command:?}"),
-            Err(error) => error.to_string(),
-        }
-    }
-
-    fn target(key: &'static str) -> Target {
-        Target { key: key.into(), bucket: None, level: None, explain: false, via: None }
+    fn target(key: &str) -> Target {
+        Target { key: key.into(), ..Target::default() }
     }
 
     #[test]
-    fn words_are_kept_together_by_quotes() {
-        let value = |text: &'static str| Command::Put {
-            target: target("k"),
-            value: text.into(),
-            options: WriteOptions::default(),
-        };
-        assert_eq!(read("  put k 'two words' "), value("two words"));
-        assert_eq!(read("put k \"it's\""), value("it's"));
-        assert_eq!(read("put k \"\""), value(""));
-        assert_eq!(read("put k a'b c'd"), value("ab cd"));
-        assert_eq!(read("get \"\""), Command::Get(target("")), "the store refuses it, and says why");
-        assert_eq!(refused("put k 'x"), "a quote is not closed");
+    fn help_describes_every_command_and_its_options() {
+        Command::command().debug_assert();
+        assert!(Command::command().get_subcommands().all(|command| command.get_about().is_some()));
+        let help = Command::named("GET").expect("a command").render_help().to_string();
+        assert!(help.starts_with("Shows the value of a key") && help.contains("--via <NODE>"), "{help}");
+    }
+
+    #[test]
+    fn quotes_keep_words_together_and_a_hyphen_begins_no_option() {
+        for (line, key, value) in [
+            ("  put k 'two words' ", "k", "two words"),
+            ("PUT k \"it's\"", "k", "it's"),
+            ("put \"\" \"\"", "", ""),
+            ("put k a'b c'd", "k", "ab cd"),
+            ("put -k -- --x", "-k", "--x"),
+        ] {
+            let options = WriteOptions::default();
+            assert_eq!(read(line), Command::Put { target: target(key), value: value.into(), ttl: None, options });
+        }
+        assert!("mput a 1 -level one".parse::<Command>().is_err());
+        assert!(matches!(read("incr k -5"), Command::Incr { by: -5, .. }));
+        assert!(matches!(read("skew n2 -1500ms"), Command::Skew { skew_ms: -1_500, .. }));
     }
 
     #[test]
     fn options_may_stand_anywhere_behind_the_command() {
-        let full = Target {
-            level: Some(quorate_protocol::Level::All.into()),
-            explain: true,
-            bucket: Some("carts".parse().expect("a name")),
-            ..target("a")
-        };
-        assert_eq!(read("get --level all a --explain --bucket carts"), Command::Get(full));
-        let side = || Target { via: Some(NodeId(1)), ..target("a") };
-        assert_eq!(read("get a --via n1"), Command::Get(side()));
-        assert_eq!(read("siblings --via n1 a"), Command::Siblings(side()));
-        assert_eq!(read("del a --via n1"), Command::Del { target: side(), options: WriteOptions::default() });
-        let options = WriteOptions { concurrent: true, ..WriteOptions::default() };
-        let put = Command::Put { target: target("-k"), value: "--x".into(), options };
-        assert_eq!(read("put --concurrent -k -- --x"), put);
-        let options = WriteOptions { context: "c1.eA".parse().ok(), ..WriteOptions::default() };
-        assert_eq!(read("del a --context c1.eA"), Command::Del { target: target("a"), options });
-    }
-
-    #[test]
-    fn changes_say_what_they_expect_and_what_they_do() {
-        let cas = |expect, body: Option<&'static str>| Command::Cas {
-            target: target("k"),
-            expect,
-            body: body.map(Bytes::from),
-            options: WriteOptions::default(),
-        };
-        assert_eq!(read("cas k --expect absent --set v"), cas(Expect::Absent, Some("v")));
-        assert_eq!(read("cas k --expect 'value:a b' --delete"), cas(Expect::value("a b"), None));
+        let route = Route { level: Some(Level::All.into()), bucket: "carts".parse().ok(), via: Some(NodeId(1)) };
+        let full = Target { route: route.clone(), explain: true, ..target("a") };
+        assert_eq!(read("get --level all a --explain --bucket carts --via n1"), Command::Get(full));
+        let words = ["ZCOUNT", "z", "-inf", "+inf"].map(String::from).into();
         assert_eq!(
-            read("cas --set v k --expect token:1.7.2.3.12"),
-            cas("1.7.2.3.12".parse().map(Expect::Token).expect("a token"), Some("v"))
+            read("ZCOUNT z --via n1 -inf +inf --level all --bucket carts"),
+            Command::Call(Words { words, route })
         );
-        assert_eq!(read("incr k"), Command::Incr { target: target("k"), by: 1, op: None });
-        let op: OpId = "0000000000000000000000000000feed.3.9.1700000000000".parse().expect("an operation id");
-        assert_eq!(
-            read(&format!("incr k -5 --op-id {}", op)),
-            Command::Incr { target: target("k"), by: -5, op: Some(op) }
-        );
-        assert_eq!(
-            read(&format!("outcome {} --key k --settle", op)),
-            Command::Outcome { target: target("k"), op, settle: true }
-        );
-        for line in [
-            "cas k",
-            "cas k --expect absent",
-            "cas k --set v",
-            "cas k --expect absent --delete --ttl 1s",
-            "cas k --expect absent --set v --delete",
-            "cas --expect absent --set v",
-        ] {
-            assert!(refused(line).starts_with("cas KEY --expect"), "{line}");
-        }
-        assert_eq!(
-            refused("cas k --expect absent --set v --level one"),
-            "cas takes no --level; `help` shows what it takes"
-        );
-        assert_eq!(refused("incr k x"), "\"x\" is no whole number");
-        assert!(
-            refused("cas k --expect nothing --set v").contains("is no expectation")
-                && refused("outcome 1.2 --key k").contains("is no operation id")
-        );
+        assert!(matches!(read("cas --set v k --expect absent"), Command::Cas(Cas { set: Some(_), .. })));
+        assert!(matches!(read("cas k --expect 'value:a b' --delete"), Command::Cas(Cas { set: None, .. })));
+        assert!(matches!(read("keys"), Command::Keys(Range { limit: Some(20), .. })));
+        assert!(matches!(read("count"), Command::Count(Range { limit: None, .. })));
     }
 
     #[test]
     fn wrong_lines_are_refused_with_what_to_write_instead() {
-        assert_eq!(refused("gett a"), "there is no command \"gett\"; here it is `get`; `help` lists all");
-        assert_eq!(refused("frobnicate"), "there is no command \"frobnicate\"; `help` lists all");
-        assert_eq!(refused("SET a 1"), "there is no command \"SET\"; here it is `put KEY VALUE`; `help` lists all");
-        assert_eq!(refused("help set"), "there is no command \"set\"; here it is `put KEY VALUE`; `help` lists all");
-        assert_eq!(refused("put a"), "put KEY VALUE is how it is written");
-        assert_eq!(refused("put a b c"), "put KEY VALUE is how it is written");
-        assert_eq!(refused("get"), "get KEY is how it is written");
-        assert_eq!(refused("get a b"), "get KEY is how it is written");
-        assert_eq!(refused("get a --concurrent"), "get takes no --concurrent; `help` shows what it takes");
-        assert_eq!(refused("get a --level"), "--level needs a value");
-        assert!(refused("get a --via 1").starts_with("\"1\" is no node: a node id begins with `n`, as in `n1`"));
-        assert_eq!(refused("put a b --context c1.eA --concurrent"), "--context and --concurrent exclude each other");
-        assert_eq!(
-            refused("get a --level two"),
-            "\"two\" is not a level; write any, one, within:T (within:2s), local_quorum, rXwY (r2w1), quorum, \
-             each_quorum, all or linearizable"
-        );
-        assert!(refused("kill 2").starts_with("\"2\" is no node: a node id begins with `n`, as in `n1`"));
-        assert_eq!(refused("slow n3 200"), "\"200\" is no time; write 200ms or 3s");
-        assert_eq!(refused("status now"), "status is how it is written");
-    }
-
-    #[test]
-    fn new_nodes_need_no_name() {
-        let (n2, n5) = (NodeId(2), NodeId(5));
-        assert_eq!([read("add"), read("add n5")], [Command::Add(None, None), Command::Add(Some(n5), None)]);
-        assert_eq!(read("add n5 us"), Command::Add(Some(n5), "us".parse().ok()));
-        assert_eq!(read("remove n2"), Command::Remove(n2));
-        assert_eq!(read("replace n2"), Command::Replace { node: n2, with: None });
-        assert_eq!(read("replace n2 n5"), Command::Replace { node: n2, with: Some(n5) });
-        assert_eq!(refused("replace"), "replace n2 [n5] is how it is written");
+        for (line, advice) in [
+            ("gett a", "there is no command \"gett\"; here it is `get`; `help` lists all"),
+            ("frobnicate", "there is no command \"frobnicate\"; `help` lists all"),
+            ("SET a 1", "there is no command \"SET\"; here it is `put KEY VALUE`; `help` lists all"),
+            ("put k 'x", "a quote is not closed"),
+            ("put a", "Usage: put [OPTIONS] <KEY> <VALUE>"),
+            ("put a b c", "unexpected argument 'c'"),
+            ("put a --concurent", "unexpected argument '--concurent'"),
+            ("get a --concurrent", "unexpected argument '--concurrent'"),
+            ("get a --level", "a value is required"),
+            ("get a --level two", "\"two\" is not a level; write any, one,"),
+            ("get a --via 1", "a node id begins with `n`"),
+            ("put a b --context c1.eA --concurrent", "cannot be used with"),
+            ("cas k --expect absent", "--set <VALUE>"),
+            ("cas k --set v", "--expect <EXPECT>"),
+            ("cas k --expect nothing --set v", "is no expectation"),
+            ("cas k --expect absent --delete --ttl 1s", "cannot be used with"),
+            ("cas k --expect absent --set v --delete", "cannot be used with"),
+            ("cas k --expect absent --set v --level one", "always linearizable"),
+            ("outcome 1.2 --key k", "is no operation id"),
+            ("kill 2", "a node id begins with `n`"),
+            ("slow n3 200", "write a time such as 200ms"),
+            ("partition n1,n2", "write n1|n2,n3"),
+            ("latency n1-n1 80ms", "no link to itself"),
+            ("status now", "Usage: status"),
+        ] {
+            let said = line.parse::<Command>().expect_err(line).to_string();
+            assert!(said.contains(advice), "{line}: {said}");
+        }
     }
 
     #[test]
     fn faults_are_written_as_they_are_spoken() {
         let group = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
-        assert_eq!(read("partition n1|n2,n3"), Command::Partition(vec![group(&[1]), group(&[2, 3])]));
-        assert_eq!(
-            read("partition n1 | n2, n3 | n4"),
-            Command::Partition(vec![group(&[1]), group(&[2, 3]), group(&[4])])
-        );
-        assert_eq!(read("partition n1 > n2"), Command::OneWay { from: NodeId(1), to: NodeId(2) });
-        assert!(refused("partition n1,n2").contains("partition n1|n2,n3"));
-        assert_eq!(read("slow n3 200ms"), Command::Slow { node: NodeId(3), delay: Duration::from_millis(200) });
+        let sides = Sides::Groups(vec![group(&[1]), group(&[2, 3]), group(&[4])]);
+        assert_eq!(read("partition n1 | n2, n3|n4"), Command::Partition { sides });
+        let sides = Sides::OneWay { from: NodeId(1), to: NodeId(2) };
+        assert_eq!(read("partition n1 > n2"), Command::Partition { sides });
         assert_eq!(read("slow n3 0"), Command::Slow { node: NodeId(3), delay: Duration::ZERO });
-        let pair = Pair::new(NodeId(1), NodeId(2)).expect("two nodes");
-        let pair = Between::Nodes(pair);
-        assert_eq!(
-            read("latency n2-n1 80ms"),
-            Command::Latency { pair: pair.clone(), round_trip: Duration::from_millis(80) }
-        );
-        assert!(refused("latency n1-n1 80ms").contains("no link to itself"));
-        assert_eq!(read("skew n2 +3s"), Command::Skew { node: NodeId(2), skew_ms: 3_000 });
-        assert_eq!(read("skew n2 -1500ms"), Command::Skew { node: NodeId(2), skew_ms: -1_500 });
-        assert_eq!(read("skew n2 2s"), Command::Skew { node: NodeId(2), skew_ms: 2_000 });
-        let started = pair_and_round_trip("n1-n2=80ms").expect("a pair and a time");
-        assert_eq!(started, (pair, Duration::from_millis(80)));
+        assert_eq!(read("kill us"), Command::Kill { node: Place::Region("us".parse().expect("a region")) });
+        assert_eq!(read("add n5 us"), Command::Add { node: Some(Place::Node(NodeId(5))), region: "us".parse().ok() });
+        let pair = Between::Nodes(Pair::new(NodeId(1), NodeId(2)).expect("two nodes"));
+        let round_trip = Duration::from_millis(80);
+        assert_eq!(read("latency n2-n1 80ms"), Command::Latency { pair: pair.clone(), round_trip });
+        assert_eq!(pair_and_round_trip("n1-n2=80ms").expect("a pair and a time"), (pair, round_trip));
         assert!(pair_and_round_trip("n1-n2").is_err() && pair_and_round_trip("n1=80ms").is_err());
-    }
-
-    #[test]
-    fn commands_may_be_written_as_redis_does_where_they_mean_the_same() {
-        assert_eq!(read("GET k"), Command::Get(target("k")));
-        assert_eq!(read("INCR k"), Command::Incr { target: target("k"), by: 1, op: None });
-        assert!(matches!(read("help Get"), Command::Help(Some(entry)) if entry.name == "get"));
     }
 }

@@ -3,13 +3,14 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
+use clap::CommandFactory;
 use rustyline::completion::Completer;
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;
 use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
 
-use super::manual::{ENTRIES, about};
+use super::command::Command;
 
 /// The candidates for completion, which come from the cluster and from earlier input.
 #[derive(Debug, Default)]
@@ -32,10 +33,7 @@ impl Offers {
     /// Remembers the key of a line that was entered.
     pub(super) fn learn(&mut self, line: &str) {
         let mut words = line.trim_start_matches('!').split_whitespace();
-        let takes_key = words
-            .next()
-            .and_then(about)
-            .is_some_and(|entry| entry.options.contains(&"--via") && entry.name != "outcome");
+        let takes_key = words.next().is_some_and(|name| name != "outcome" && options(name).contains(&"--via".into()));
         if let Some(key) = words.next().filter(|key| takes_key && !key.starts_with(['-', '"', '\'']))
             && self.keys.len() < KEYS_MAX
         {
@@ -52,7 +50,7 @@ impl Offers {
     fn next(&self, words: &[&str]) -> Vec<String> {
         let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
         let Some((command, rest)) = words.split_first() else {
-            return ENTRIES.iter().map(|entry| entry.name.to_owned()).collect();
+            return Command::command().get_subcommands().map(|command| command.get_name().to_owned()).collect();
         };
         match (*command, rest.last().copied().unwrap_or_default()) {
             ("help", "") => self.next(&[]),
@@ -71,12 +69,19 @@ impl Offers {
             (_, "--key" | "--after") | ("ring", "") => self.keys.iter().cloned().collect(),
             ("pause" | "resume" | "remove" | "replace" | "slow" | "skew" | "partition", "") => self.nodes.clone(),
             (command, last) => {
-                let options = about(command).map_or(&[][..], |entry| entry.options);
-                let keys = self.keys.iter().filter(|_| last.is_empty() && options.contains(&"--explain"));
-                keys.cloned().chain(owned(options)).collect()
+                let options = options(command);
+                let has_key = last.is_empty() && options.contains(&"--explain".into());
+                self.keys.iter().filter(|_| has_key).cloned().chain(options).collect()
             }
         }
     }
+}
+
+/// Returns the options of the command with this name.
+fn options(name: &str) -> Vec<String> {
+    let Ok(command) = Command::named(name) else { return Vec::new() };
+    let shown = command.get_arguments().filter(|it| !it.is_hide_set());
+    shown.filter_map(|it| Some(format!("--{}", it.get_long()?))).collect()
 }
 
 impl Completer for Offers {

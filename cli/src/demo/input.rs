@@ -13,7 +13,6 @@ use std::path::PathBuf;
 use std::{env, fs, thread};
 
 use nix::sys::termios::{SetArg, Termios, tcgetattr, tcsetattr};
-use quorate_text::Limits;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
@@ -94,7 +93,10 @@ impl Drop for Input {
 }
 
 fn read_lines(mut asked: mpsc::Receiver<Vec<String>>, lines: &mpsc::Sender<Line>) {
-    let mut stdin = crate::output::text::stdin_lines(Limits::per_line(LINE_BYTES_MAX));
+    let mut stdin: Box<dyn Iterator<Item = _>> = match crate::input::lines(io::stdin(), LINE_BYTES_MAX) {
+        Ok(lines) => Box::new(lines),
+        Err(error) => Box::new(std::iter::once(Err(error))),
+    };
     while asked.blocking_recv().is_some() {
         let line = match stdin.next().transpose() {
             Ok(None) => Line::End,

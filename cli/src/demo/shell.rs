@@ -5,15 +5,16 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use clap::CommandFactory;
 use futures::future::join_all;
-use quorate_client::{Bucket, Cas, Change, Changed, Client, ConnectError, Error, Expect, LockError, OpId, Receipt};
+use quorate_client::{Bucket, Cas, Change, Changed, Client, ConnectError, Error, LockError, OpId, Receipt};
 use quorate_gateway::CallError;
 use quorate_lab::cluster::{Cluster, ClusterError, Life, Node, Pair};
 use quorate_protocol::{Access, Level, Scope, ScopedLevel};
 use quorate_ring::{NodeId, Region};
 
 use super::answer::{self, list};
-use super::command::{Between, Command, HELP, Shows, Target};
+use super::command::{self, Between, Command, Place, Range, Route, Sides, Target, Words};
 use super::held::Held;
 use super::view;
 use crate::kv::{FateInWords, Wanted, WriteOptions, expires_in};
@@ -41,9 +42,19 @@ pub(super) struct Reply {
     pub(super) result: Result<String, Failure>,
 }
 
+/// Selects what a scan shows of the keys that it finds.
+#[derive(Clone, Copy)]
+enum Shows {
+    Values,
+    Keys,
+    Count,
+}
+
 /// A command could not be done.
 #[derive(Debug)]
 pub(super) enum Failure {
+    /// The arguments make no sense. Nothing was sent.
+    Usage(String),
     Operation {
         error: Box<Error>,
         scope: Scope,
@@ -85,7 +96,7 @@ impl fmt::Display for Failure {
             Self::Operation { error, scope, access, mending } => {
                 f.write_str(&answer::failure(error, *access, *scope, mending))
             }
-            Self::Conflict(found) => f.write_str(found),
+            Self::Usage(text) | Self::Conflict(text) => f.write_str(text),
             Self::Batch(lines) => f.write_str(&lines.join("\n")),
             Self::Members(error) => error.fmt(f),
             Self::NotMoved(error) => write!(f, "the client stays where it is: {error}"),
@@ -100,16 +111,17 @@ impl fmt::Display for Failure {
                 write!(f, "nothing was changed: keys move only between nodes that reach each other\n  first {first}")
             }
             Self::Cluster(error) => {
-                write!(f, "{error}")?;
-                let mut cause = std::error::Error::source(&**error);
-                while let Some(error) = cause {
-                    write!(f, "\n  because: {error}")?;
-                    cause = error.source();
-                }
-                Ok(())
+                let causes = std::iter::successors(Some(&**error as &dyn std::error::Error), |error| error.source());
+                f.write_str(&Vec::from_iter(causes.map(ToString::to_string)).join("\n  because: "))
             }
         }
     }
+}
+
+fn help(word: Option<&String>) -> Result<String, Failure> {
+    let command = word.map_or_else(|| Ok(Command::command()), |word| Command::named(word));
+    let mut command = command.map_err(|unknown| Failure::Usage(unknown.to_string()))?;
+    Ok(command.render_help().to_string().trim_end().to_owned())
 }
 
 impl Shell {
@@ -140,71 +152,77 @@ impl Shell {
         match command {
             Command::Get(target) => self.read("get", &target, answer::read).await,
             Command::Siblings(target) => self.read("siblings", &target, answer::siblings).await,
-            Command::Put { target, value, options } => self.write(&target, Some(value), &options).await,
+            Command::Put { target, value, ttl, options } => {
+                self.write(&target, Some(value.into()), &WriteOptions { ttl, ..options }).await
+            }
             Command::Del { target, options } => self.write(&target, None, &options).await,
-            Command::Mget { target, keys } => self.mget(&target, &keys).await,
-            Command::Mput { target, pairs } => self.mput(&target, &pairs).await,
-            Command::Cas { target, expect, body, options } => self.cas(&target, expect, body, &options).await,
-            Command::Incr { target, by, op } => self.incr(&target, by, op).await,
-            Command::Expire { target, ttl, op } => self.expire(&target, ttl, op).await,
+            Command::Mget(Words { words, route }) => self.mget(&route, &words).await,
+            Command::Mput(Words { words, route }) => self.mput(&route, &words).await,
+            Command::Cas(cas) => self.cas(cas).await,
+            Command::Incr { change, by } => self.incr(&change, by).await,
+            Command::Expire { change, ttl } => self.expire(&change, Some(ttl)).await,
+            Command::Persist(change) => self.expire(&change, None).await,
             Command::Ttl(target) => self.read("ttl", &target, answer::ttl).await,
-            Command::Call { target, words } => self.call(&target, words).await.into(),
-            Command::Outcome { target, op, settle } => self.outcome(&target, op, settle).await,
-            Command::Scan { target, wanted, shows } => self.scan(&target, &wanted, shows).await,
-            Command::Watch { target, is_prefix } => self.watch(&target, is_prefix),
+            Command::Call(Words { words, route }) => self.call(&route, words).await.into(),
+            Command::Outcome { op, key, settle, route } => self.outcome(&route, &key, op, settle).await,
+            Command::Scan(range) => self.scan(range, Shows::Values).await.into(),
+            Command::Keys(range) => self.scan(range, Shows::Keys).await.into(),
+            Command::Count(range) => self.scan(range, Shows::Count).await.into(),
+            Command::Watch { key, prefix, route } => self.watch(&route, key, prefix),
             Command::Unwatch => {
                 let said = if self.held.unfollow() { "nothing is watched any more" } else { "nothing was watched" };
                 Reply::said(said.to_owned())
             }
-            Command::Lock { target, ttl } => {
-                let bucket = self.bucket(&target);
-                self.held.lock(&bucket, &target.key, ttl).await.map_err(Failure::Lock).into()
+            Command::Lock { name, ttl, route } => {
+                let bucket = self.bucket(&route);
+                self.held.lock(&bucket, &name.into(), ttl).await.map_err(Failure::Lock).into()
             }
-            Command::Unlock(name) => self.unlock(&name).await.into(),
-            Command::Level(level) => self.set_level(level),
-            Command::Ring(key) => Reply::said(view::ring(
-                &self.client.ring(),
-                &self.client.topology(),
-                &self.client.regions(),
-                key.as_ref(),
-            )),
+            Command::Unlock { name } => self.unlock(&name.into()).await.into(),
+            Command::Level { level } => self.set_level(level),
+            Command::Ring { key } => {
+                let (client, key) = (&self.client, key.map(Bytes::from));
+                Reply::said(view::ring(&client.ring(), &client.topology(), &client.regions(), key.as_ref()))
+            }
             Command::Status => Reply::said(view::status(&self.cluster, self.level, self.region).await),
-            Command::Help(Some(entry)) => Reply::said(entry.to_string()),
-            Command::Help(None) | Command::Quit => Reply::said(HELP.to_owned()),
-            Command::Kill(node) => self.kill(node).await.into(),
-            Command::Pause(node) => self.pause(node).await.into(),
-            Command::Resume(node) => self.resume(node).await.into(),
-            Command::Restart(node) => self.restart(node).await.into(),
-            Command::Add(name, region) => self.change_members(Some(name), None, region.or(self.region)).await.into(),
-            Command::Remove(node) => self.change_members(None, Some(node), None).await.into(),
+            Command::Help { command } => help(command.first()).into(),
+            Command::Quit => Reply::said(String::new()),
+            Command::Kill { node: Place::Node(node) } => self.kill(node).await.into(),
+            Command::Kill { node: Place::Region(region) } => self.kill_region(region).await.into(),
+            Command::Pause { node } => self.pause(node).await.into(),
+            Command::Resume { node } => self.resume(node).await.into(),
+            Command::Restart { node: Place::Node(node) } => self.restart(node).await.into(),
+            Command::Restart { node: Place::Region(region) } => self.restart_region(region).await.into(),
+            Command::Add { node, .. } => {
+                let name = if let Some(Place::Node(name)) = node { Some(name) } else { None };
+                self.change_members(Some(name), None, command.region().or(self.region)).await.into()
+            }
+            Command::Remove { node } => self.change_members(None, Some(node), None).await.into(),
             Command::Replace { node, with } => {
                 self.change_members(Some(with), Some(node), self.cluster.regions().of(node)).await.into()
             }
-            Command::Partition(groups) => self.partition(&groups).await.into(),
-            Command::OneWay { from, to } => self.one_way(from, to).await.into(),
+            Command::Partition { sides: Sides::Groups(groups) } => self.partition(&groups).await.into(),
+            Command::Partition { sides: Sides::OneWay { from, to } } => self.one_way(from, to).await.into(),
             Command::Slow { node, delay } => self.slow(node, delay).await.into(),
             Command::Latency { pair: Between::Regions(pair), round_trip } => {
                 self.set_round_trip(&pair, round_trip).await.into()
             }
             Command::Latency { pair: Between::Nodes(pair), round_trip } => self.latency(pair, round_trip).await.into(),
             Command::Skew { node, skew_ms } => self.skew(node, skew_ms).await.into(),
-            Command::Region(region) => self.move_client(region).await.into(),
-            Command::Cut(region) => self.cut_off(region).await.into(),
-            Command::KillRegion(region) => self.kill_region(region).await.into(),
-            Command::RestartRegion(region) => self.restart_region(region).await.into(),
+            Command::Region { region } => self.move_client(region).await.into(),
+            Command::Cut { region } => self.cut_off(region).await.into(),
             Command::Heal => self.heal().await.into(),
         }
     }
 
     async fn read(&self, operation: &'static str, target: &Target, tell: fn(&quorate_client::Read) -> String) -> Reply {
-        let bucket = self.bucket(target);
+        let bucket = self.bucket(&target.route);
         let mut read = bucket.get(&target.key).await;
         if let Ok(found) = &read
             && (found.staleness(), bucket.name()) == (Some(quorate_client::Staleness::NoFeed), "default")
             && self.cluster.enable_feed().await.is_ok()
         {
             crate::output::note("within:T needs a change feed: the demo has turned it on for the bucket default");
-            quorate_lab::cluster::until_local(&self.client, found.level(), &target.key).await;
+            quorate_lab::cluster::until_local(&self.client, found.level(), target.key.as_bytes()).await;
             read = bucket.get(&target.key).await;
         }
         let story = self.story(operation, Access::Read, target, read.as_ref().map(quorate_client::Read::receipt));
@@ -212,12 +230,12 @@ impl Shell {
             story,
             result: read
                 .map(|read| tell(&read) + &self.detour(read.receipt()))
-                .map_err(|error| self.failed(error, Access::Read, Some(target))),
+                .map_err(|error| self.failed(error, Access::Read, Some(&target.route))),
         }
     }
 
     async fn write(&self, target: &Target, value: Option<Bytes>, options: &WriteOptions) -> Reply {
-        let bucket = self.bucket(target);
+        let bucket = self.bucket(&target.route);
         let (operation, done, write) = match value {
             Some(value) => ("put", "stored", bucket.put(&target.key, value)),
             None => ("del", "deleted", bucket.delete(&target.key)),
@@ -229,46 +247,54 @@ impl Shell {
             story,
             result: written
                 .map(|written| answer::written(done, &written) + &self.detour(written.receipt()))
-                .map_err(|error| self.failed(error, Access::Write, Some(target))),
+                .map_err(|error| self.failed(error, Access::Write, Some(&target.route))),
         }
     }
 
-    async fn mget(&self, target: &Target, keys: &[String]) -> Reply {
+    async fn mget(&self, route: &Route, keys: &[String]) -> Reply {
         let line = |read: quorate_client::Read| match read.siblings() {
             [] => format!("{} has no value", Shown(read.key())),
             _ => answer::line(&read).1,
         };
-        Reply::of_each(self.bucket(target).read_many(keys).await.into_iter().map(|read| read.map(line)).collect())
+        Reply::of_each(self.bucket(route).read_many(keys).await.into_iter().map(|read| read.map(line)).collect())
     }
 
-    async fn mput(&self, target: &Target, pairs: &[[String; 2]]) -> Reply {
-        let written = self.bucket(target).write_many(pairs.iter().map(|[key, value]| (key, value.clone()))).await;
+    async fn mput(&self, route: &Route, words: &[String]) -> Reply {
+        let (pairs, []) = words.as_chunks::<2>() else {
+            return Err(Failure::Usage("the last key has no value; write mput KEY VALUE KEY VALUE ..".into())).into();
+        };
+        let written = self.bucket(route).write_many(pairs.iter().map(|[key, value]| (key, value.clone()))).await;
         let lines = pairs.iter().zip(written).map(|([key, _], written)| written.map(|_| format!("{key}    stored")));
         Reply::of_each(lines.collect())
     }
 
-    async fn cas(&self, target: &Target, expect: Expect, body: Option<Bytes>, options: &WriteOptions) -> Reply {
-        let expecting = self.bucket(target).cas(&target.key).expect(expect);
-        let (done, change) = match body {
+    async fn cas(&self, cas: command::Cas) -> Reply {
+        let command::Change { target, repeat } = &cas.change;
+        let expect = match cas.expect.expect(false) {
+            Ok(expect) => expect,
+            Err(error) => return Err(Failure::Usage(error.to_string())).into(),
+        };
+        let expecting = self.bucket(&target.route).cas(&target.key).expect(expect);
+        let (done, change) = match cas.set {
             Some(value) => ("set", expecting.set(value)),
             None => ("deleted", expecting.delete()),
         };
-        let change = options.ttl.into_iter().fold(change, Change::ttl);
-        let change = options.fence.into_iter().fold(change, Change::fence);
-        let changed = options.repeat.op_id.into_iter().fold(change, Change::op_id).in_full().await;
+        let change = cas.ttl.into_iter().fold(change, Change::ttl);
+        let change = cas.fence.into_iter().fold(change, Change::fence);
+        let changed = repeat.applied_to(change).in_full().await;
         let story = self.story("cas", Access::Write, target, changed.as_ref().map(Changed::receipt));
         let result = match changed {
             Ok(changed) => match &changed.value {
                 Cas::Applied { .. } => Ok(answer::changed(done, &changed)),
-                Cas::Conflict { current } => Err(Failure::Conflict(answer::conflict(&target.key, current))),
+                Cas::Conflict { current } => Err(Failure::Conflict(answer::conflict(target.key.as_bytes(), current))),
             },
-            Err(error) => Err(self.failed(error, Access::Write, Some(target))),
+            Err(error) => Err(self.failed(error, Access::Write, Some(&target.route))),
         };
         Reply { story, result }
     }
 
-    async fn call(&self, target: &Target, words: Vec<String>) -> Result<String, Failure> {
-        match quorate_gateway::call(&self.bucket(target), words.into_iter().map(Bytes::from).collect()).await {
+    async fn call(&self, route: &Route, words: Vec<String>) -> Result<String, Failure> {
+        match quorate_gateway::call(&self.bucket(route), words.into_iter().map(Bytes::from).collect()).await {
             Ok(said) => Ok(Some(crate::kv::said_lines(&said))
                 .filter(|it| !it.is_empty())
                 .map_or("nothing".into(), |it| it.join("\n"))),
@@ -276,56 +302,61 @@ impl Shell {
             Err(refused @ (CallError::Fenced | CallError::Siblings)) => Err(Failure::Conflict(refused.to_string())),
             Err(CallError::Failed(error)) => {
                 let access = if error.operation().verb.is_mutation() { Access::Write } else { Access::Read };
-                Err(self.failed(error, access, Some(target)))
+                Err(self.failed(error, access, Some(route)))
             }
         }
     }
 
-    async fn incr(&self, target: &Target, by: i64, op: Option<OpId>) -> Reply {
-        let change = self.bucket(target).incr(&target.key, by);
-        let changed = op.into_iter().fold(change, Change::op_id).in_full().await;
+    async fn incr(&self, command::Change { target, repeat }: &command::Change, by: i64) -> Reply {
+        let changed = repeat.applied_to(self.bucket(&target.route).incr(&target.key, by)).in_full().await;
         let story = self.story("incr", Access::Write, target, changed.as_ref().map(Changed::receipt));
         let tell = |changed: Changed<i64>| answer::changed(&changed.value.to_string(), &changed);
-        Reply { story, result: changed.map(tell).map_err(|error| self.failed(error, Access::Write, Some(target))) }
+        Reply {
+            story,
+            result: changed.map(tell).map_err(|error| self.failed(error, Access::Write, Some(&target.route))),
+        }
     }
 
-    async fn expire(&self, target: &Target, ttl: Option<Duration>, op: Option<OpId>) -> Reply {
-        let bucket = self.bucket(target);
+    async fn expire(&self, command::Change { target, repeat }: &command::Change, ttl: Option<Duration>) -> Reply {
+        let bucket = self.bucket(&target.route);
         let (operation, change, done) = match ttl {
             Some(ttl) => ("expire", bucket.expire(&target.key, ttl), expires_in(ttl)),
             None => ("persist", bucket.persist(&target.key), "it stays".to_owned()),
         };
-        let changed = op.into_iter().fold(change, Change::op_id).in_full().await;
+        let changed = repeat.applied_to(change).in_full().await;
         let story = self.story(operation, Access::Write, target, changed.as_ref().map(Changed::receipt));
         let tell = |changed: Changed<bool>| {
             answer::changed(if changed.value { &done } else { "the key has no value" }, &changed)
         };
-        Reply { story, result: changed.map(tell).map_err(|error| self.failed(error, Access::Write, Some(target))) }
+        Reply {
+            story,
+            result: changed.map(tell).map_err(|error| self.failed(error, Access::Write, Some(&target.route))),
+        }
     }
 
-    async fn outcome(&self, target: &Target, op: OpId, settle: bool) -> Reply {
-        let ask = self.bucket(target).outcome(&target.key, op);
+    async fn outcome(&self, route: &Route, key: &str, op: OpId, settle: bool) -> Reply {
+        let ask = self.bucket(route).outcome(key, op);
         let fate = if settle { ask.settle().await } else { ask.await };
         let result = fate.map(|fate| FateInWords(&fate).to_string());
-        Reply { story: None, result: result.map_err(|error| self.failed(error, Access::Read, Some(target))) }
+        result.map_err(|error| self.failed(error, Access::Read, Some(route))).into()
     }
 
-    async fn scan(&self, target: &Target, wanted: &Wanted, shows: Shows) -> Reply {
-        let bucket = self.bucket(target);
+    async fn scan(&self, Range { prefix, after, limit, route }: Range, shows: Shows) -> Result<String, Failure> {
+        let (bucket, mut wanted) = (self.bucket(&route), Wanted { limit, ..Wanted::default() });
+        (wanted.range.prefix, wanted.range.after) = (prefix.unwrap_or_default().into(), after.map(Bytes::from));
+        let wanted = &wanted.checked().map_err(|reason| Failure::Usage(reason.to_string()))?;
         let found = match shows {
             Shows::Values => answer::scanned(wanted, wanted.of(bucket.scan()).stream(), answer::line).await,
             Shows::Keys => answer::scanned(wanted, wanted.of(bucket.keys()).stream(), answer::key).await,
             Shows::Count => wanted.of(bucket.keys()).count().await.map(|count| count.to_string()),
         };
-        Reply { story: None, result: found.map_err(|error| self.failed(error, Access::Read, Some(target))) }
+        found.map_err(|error| self.failed(error, Access::Read, Some(&route)))
     }
 
-    fn watch(&mut self, target: &Target, is_prefix: bool) -> Reply {
-        let bucket = self.bucket(target);
-        let (watch, what) = if is_prefix {
-            (bucket.watch_prefix(&target.key), "keys that begin so are watched")
-        } else {
-            (bucket.watch(&target.key), "the key is watched")
+    fn watch(&mut self, route: &Route, key: Option<String>, prefix: Option<String>) -> Reply {
+        let (watch, what) = match key {
+            Some(key) => (self.bucket(route).watch(key), "the key is watched"),
+            None => (self.bucket(route).watch_prefix(prefix.unwrap_or_default()), "keys that begin so are watched"),
         };
         self.held.follow(watch);
         Reply::said(format!("{what}, until `unwatch`"))
@@ -337,13 +368,13 @@ impl Shell {
         Ok(format!("the next one can have {}", Shown(name)))
     }
 
-    fn bucket(&self, target: &Target) -> Bucket {
-        let bucket = match &target.bucket {
+    fn bucket(&self, route: &Route) -> Bucket {
+        let bucket = match &route.bucket {
             Some(name) => self.client.bucket(name.as_str()),
             None => self.client.default_bucket(),
         };
-        let bucket = target.via.into_iter().fold(bucket, Bucket::via);
-        target.level.or(self.level).into_iter().fold(bucket, Bucket::at)
+        let bucket = route.via.into_iter().fold(bucket, Bucket::via);
+        route.level.or(self.level).into_iter().fold(bucket, Bucket::at)
     }
 
     fn story(
@@ -354,10 +385,10 @@ impl Shell {
         result: Result<&Receipt, &Error>,
     ) -> Option<String> {
         let partitions = self.client.topology().ring.partitions;
-        let bucket = target.bucket.as_ref().map_or("default", |name| name.as_str());
-        let (scope, regions) = (self.bucket(target).scoped(Level::Quorum).scope(), self.client.regions());
-        let level = target.level.or(self.level).map(ScopedLevel::base);
-        let request = Request { operation, access, scope, bucket, key: &target.key, partitions };
+        let bucket = target.route.bucket.as_ref().map_or("default", |name| name.as_str());
+        let (scope, regions) = (self.bucket(&target.route).scoped(Level::Quorum).scope(), self.client.regions());
+        let level = target.route.level.or(self.level).map(ScopedLevel::base);
+        let request = Request { operation, access, scope, bucket, key: target.key.as_bytes(), partitions };
         target.explain.then(|| match result {
             Ok(receipt) => explain::answered(&regions, &request, receipt),
             Err(error) => explain::failed(&regions, &request, level, error),
@@ -366,9 +397,9 @@ impl Shell {
 
     /// The failure, with the commands that would bring back the replicas that did not answer; any node if none is
     /// known, or the one that was asked for.
-    fn failed(&self, error: Error, access: Access, target: Option<&Target>) -> Failure {
-        let via = target.and_then(|target| target.via);
-        let scope = target.map_or(Scope::Cluster, |target| self.bucket(target).scoped(Level::Quorum).scope());
+    fn failed(&self, error: Error, access: Access, route: Option<&Route>) -> Failure {
+        let via = route.and_then(|route| route.via);
+        let scope = route.map_or(Scope::Cluster, |route| self.bucket(route).scoped(Level::Quorum).scope());
         let missing = answer::missing(error.replicas());
         let is_missing = |node: &Node| match (missing.as_slice(), via) {
             ([], None) => true,

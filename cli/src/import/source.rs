@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{IpAddr, TcpStream, ToSocketAddrs};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::Import;
+use super::survey::Shard;
 use super::tls::{SourceTls, advice};
 use crate::error::CliError;
 use crate::error::exit::Exit;
@@ -31,6 +32,8 @@ pub(super) enum SourceError {
     Lost { source: io::Error },
     #[error("the source has restarted, or another server has taken its address")]
     Restarted,
+    #[error("the source has moved slots between its shards meanwhile, so keys may be missing; let it finish")]
+    Resharded,
     #[error("the source refuses the login; give it in the URL or in QUORATE_SOURCE_PASSWORD. It says: {text}")]
     Login { text: String },
     #[error("the source answers: {text}")]
@@ -96,9 +99,12 @@ impl Server {
         Ok(Self { url, tls, timeout: command.give_up_after, run_id: OnceLock::new() })
     }
 
-    /// Another node of the same Redis Cluster, at the address that `CLUSTER NODES` gives.
-    pub(super) fn shard(&self, address: &str) -> Result<Self, SourceError> {
-        let (host, port) = address.rsplit_once(':').ok_or(SourceError::Unexpected)?;
+    /// Another node of the same Redis Cluster, at the address that `CLUSTER NODES` gives. If this node's certificate is
+    /// checked for a host name, the other node's is checked for the name that it announces.
+    pub(super) fn shard(&self, shard: &Shard) -> Result<Self, SourceError> {
+        let (ip, port) = shard.address.rsplit_once(':').ok_or(SourceError::Unexpected)?;
+        let needs_name = self.tls.is_some() && self.url.host.parse::<IpAddr>().is_err();
+        let host = if (needs_name || ip.is_empty()) && !shard.host.is_empty() { &shard.host } else { ip };
         let (host, port) = (host.to_owned(), port.parse().or(Err(SourceError::Unexpected))?);
         let url = Url { host, port, user: self.url.user.clone(), password: self.url.password.clone(), ..self.url };
         Ok(Self { url, tls: self.tls.clone(), timeout: self.timeout, run_id: OnceLock::new() })

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use quorate_text::Limits;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -80,8 +79,8 @@ impl SourceTls {
 
 /// Reads the objects of a PEM file, and fails if there is none.
 fn read<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, CliError> {
-    let read = quorate_text::read(path, Limits::in_all(16 << 20)).and_then(|pem| {
-        let all = Vec::from_iter(T::pem_slice_iter(&pem).map_while(Result::ok));
+    let read = quorate_rpc::tls::read_pem(path).and_then(|pem| {
+        let all = Vec::from_iter(T::pem_slice_iter(pem.as_bytes()).map_while(Result::ok));
         if all.is_empty() { Err(io::Error::other(format!("it holds no {what} in PEM"))) } else { Ok(all) }
     });
     read.map_err(|source| CliError::Unreadable { path: path.to_owned(), source })

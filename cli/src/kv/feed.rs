@@ -1,12 +1,12 @@
 //! `feed`: prints the change feed of a bucket, and saves the cursor after each page that is printed.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate_client::{Cursor, Feed, FeedEvent, FeedPage, FeedProblem, Share};
 use quorate_protocol::api::bucket::BucketName;
-use quorate_text::Limits;
 use serde::Serialize;
 
 use super::scan::Lines;
@@ -18,14 +18,15 @@ use crate::error::exit::Exit;
 use crate::output::json::{KeyFields, ScanFields};
 use crate::{output, process};
 
-/// Enough for seven replicas of the most partitions.
-const LIMITS: Limits = Limits { line_bytes_max: 4 << 20, bytes_max: 4 << 20 };
+/// The size of a cursor: enough for seven replicas of the most partitions.
+const MEBIBYTES_MAX: u64 = 4;
 
 /// Print every change, from a cursor on.
 ///
 /// The bucket needs a change feed: `quorate bucket set NAME --feed 24h`. The last state of every key that has changed
-/// is printed at least once, as `watch` prints it; states in between may be skipped. Without a cursor, and after a gap,
-/// all keys are listed. A program needs --output json, which says where such a listing begins and ends.
+/// is printed at least once, as `watch` prints it; states in between may be skipped. Without a cursor, all keys are
+/// listed. After a gap, --output json lists them again and says so; any other output fails, since it would hide
+/// deletes.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct FeedCommand {
     /// The bucket.
@@ -92,14 +93,20 @@ struct NoCursor {
     source: FeedProblem,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the feed has a gap, as after a long pause or a clear of the bucket, so this output would hide deletes. Empty your \
+     copy and remove the file of --cursor, or follow the events `reset` and `listed` of --output json"
+)]
+struct Gap;
+
 /// Runs `feed`.
 pub(crate) async fn feed(command: &FeedCommand, globals: &Globals) -> Result<Exit, CliError> {
     let cursor = command.cursor.as_deref().map(load).transpose()?.flatten();
     let (prefix, client) = (prefix_of(command.prefix.as_deref(), command.key_base64)?, connect(globals, None).await?);
     let feed = client.bucket(command.bucket.as_str()).feed().prefix(prefix).share(command.share).report_outages();
     let feed = if command.skip_existing { feed.skip_existing() } else { feed };
-    // The first listing is no gap, and a later one is noted once.
-    let (mut is_listing, mut is_in_outage) = (cursor.is_none(), false);
+    let (mut begun, mut is_in_outage) = (BTreeSet::from_iter(cursor.iter().flat_map(Cursor::begun)), false);
     let mut pages = cursor.into_iter().fold(feed, Feed::after).pages();
     let (mut signals, mut lines) = (process::signals()?, Lines::new(globals.output));
     loop {
@@ -115,12 +122,14 @@ pub(crate) async fn feed(command: &FeedCommand, globals: &Globals) -> Result<Exi
             }
             page => page?,
         };
-        if page.events.iter().any(|it| matches!(it, FeedEvent::Reset(_))) && !std::mem::replace(&mut is_listing, true) {
-            output::note(
-                "warning: the feed cannot go on from the cursor in some partitions, as after a long pause or a clear \
-                 of the bucket, so all their keys are listed; to find the deleted ones, a program needs the events \
-                 `reset` and `listed` of --output json",
-            );
+        if globals.output != Output::Json {
+            let now = BTreeSet::from_iter(page.cursor.begun());
+            let is_reset =
+                |event: &FeedEvent| matches!(event, FeedEvent::Reset(partition) if begun.contains(partition));
+            if !begun.is_subset(&now) || page.events.iter().any(is_reset) {
+                return Err(CliError::failure(Gap));
+            }
+            begun = now;
         }
         let exit = print(&page, &mut lines, globals.output).map_err(|source| CliError::Stdout { source })?;
         if exit != Exit::Ok {
@@ -131,7 +140,6 @@ pub(crate) async fn feed(command: &FeedCommand, globals: &Globals) -> Result<Exi
             let saved = replace(path, format!("{}\n", page.cursor).as_bytes());
             saved.map_err(|source| CliError::Unwritable { path: path.clone(), source })?;
         }
-        is_listing &= !page.is_up_to_date;
         if page.is_up_to_date && command.once {
             return Ok(Exit::Ok);
         }
@@ -143,7 +151,7 @@ pub(crate) async fn feed(command: &FeedCommand, globals: &Globals) -> Result<Exi
 
 /// Reads the saved cursor from a file. Returns `None` if the file does not exist.
 fn load(path: &Path) -> Result<Option<Cursor>, CliError> {
-    match quorate_text::read_to_string(path, LIMITS) {
+    match quorate_config::read_text(path, MEBIBYTES_MAX) {
         Ok(text) => {
             text.parse().map(Some).map_err(|source| CliError::usage(NoCursor { path: path.to_owned(), source }))
         }
@@ -157,10 +165,11 @@ fn print(page: &FeedPage, lines: &mut Lines, output: Output) -> io::Result<Exit>
     for event in &page.events {
         match event {
             FeedEvent::Key(_, read) if output != Output::Json => exit = exit.max(lines.change(read)?),
-            FeedEvent::TooLarge(_, key) if output != Output::Json => output::note(format_args!(
-                "warning: left out \"{}\": no read can return its siblings until a put replaces them",
-                key.escape_ascii()
-            )),
+            FeedEvent::TooLarge(_, key) if output != Output::Json => {
+                let key = key.escape_ascii();
+                output::error(format_args!("no read can return the siblings of \"{key}\" until a put replaces them"));
+                exit = exit.max(Exit::Failure);
+            }
             FeedEvent::TooLarge(partition, key) => {
                 lines.json(&Line::TooLarge { partition: partition.0, key: KeyFields::new(key) })?
             }

@@ -5,6 +5,7 @@
 //! - *Upon a lock that cannot be renewed*: ask the command to end while a third of the time is left, and kill it when
 //!   that is over. A command that does not hear this, because all of this stands still, is what fencing tokens are for.
 //! - *Upon a signal*: pass it on. The lock is released when the command has ended.
+//! - *Upon SIGKILL*: a second process, which stands between this one and the command, stops the command.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -23,7 +24,7 @@ use quorate_lab::stop::StopSignals;
 use quorate_protocol::Outcome;
 use quorate_protocol::api::bucket::BucketName;
 use tokio::process::{Child, Command};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::args::globals::{Globals, Output, connect};
 use crate::error::CliError;
@@ -31,7 +32,7 @@ use crate::error::exit::Exit;
 use crate::output::text;
 use crate::{output, process};
 
-/// How often to look whether all that was asked to end has ended.
+/// How often to look whether processes have ended.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 /// How long killed processes may take to end.
@@ -41,9 +42,9 @@ const KILLED_WITHIN: Duration = Duration::from_secs(5);
 ///
 /// The lock is a key that expires unless quorate renews it. The command finds a fencing token in $QUORATE_FENCE: a
 /// `put`, `del` or `cas` with `--fence "$QUORATE_FENCE"` is refused once a later holder has written the same key, so
-/// that a paused holder does no harm. If the lock is lost, the command is stopped, with all that it has started. The
-/// exit code is that of the command. Background processes that outlive the command run on without the lock. So does the
-/// command if quorate is killed.
+/// that a paused holder does no harm. If the lock is lost or quorate is killed, the command is stopped, with all that
+/// it has started. The exit code is that of the command. Background processes that outlive the command run on without
+/// the lock.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LockCommand {
     /// The lock: a key that holds nothing else.
@@ -60,6 +61,10 @@ pub(crate) struct LockCommand {
     /// The bucket the lock is in.
     #[arg(long, value_name = "BUCKET", default_value_t = BucketName::default_bucket())]
     bucket: BucketName,
+
+    /// Take no lock, and run the command for as long as this parent process lives.
+    #[arg(long, hide = true)]
+    for_parent: Option<i32>,
 
     /// What to run.
     #[arg(last = true, required = true, value_name = "COMMAND")]
@@ -81,6 +86,9 @@ enum RunError {
 
 /// Runs `lock`.
 pub(crate) async fn lock(command: LockCommand, globals: &Globals) -> Result<ExitCode, CliError> {
+    if let Some(parent) = command.for_parent {
+        return watch(&command, Pid::from_raw(parent)).await;
+    }
     let name = text::key(&command.name, false).map_err(CliError::usage)?;
     let client = connect(globals, None).await?;
     let lock = client.bucket(command.bucket.as_str()).lock(&name).ttl(command.ttl).holder(holder());
@@ -116,14 +124,16 @@ fn holder() -> String {
 
 /// Runs the command until it ends. If the lock is lost, the command is stopped.
 async fn run(command: &LockCommand, lease: &Lease) -> Result<ExitStatus, CliError> {
-    let (program, arguments) = command.command.split_first().expect("it is required");
-    // Every process that the command starts stays a descendant of this process, and so can be stopped.
-    let _only_on_old_systems = set_child_subreaper(true);
     let mut signals = process::signals()?;
-    let mut running = Command::new(program);
-    running.args(arguments).env("QUORATE_FENCE", lease.token().to_string());
-    let failed = |source| CliError::usage(RunError::Start { program: program.clone(), source });
-    let mut running = running.spawn().map_err(failed)?;
+    // Under this name, the watcher outlives `killall quorate`.
+    let mut watcher = Command::new("/proc/self/exe");
+    watcher.args([
+        "lock",
+        "-",
+        &format!("--ttl={}ms", command.ttl.as_millis()),
+        &format!("--for-parent={}", Pid::this()),
+    ]);
+    let mut running = start(watcher.arg("--").args(&command.command).env("QUORATE_FENCE", lease.token().to_string()))?;
     let (grace, mut is_told) = (command.ttl / 3, false);
     let ended = loop {
         tokio::select! {
@@ -138,13 +148,36 @@ async fn run(command: &LockCommand, lease: &Lease) -> Result<ExitStatus, CliErro
             () = lease.ends_within(grace) => break None,
         }
     };
-    if is_told || ended.is_none() {
+    // A watcher that was killed has left the command behind.
+    if is_told || !matches!(&ended, Some(Ok(status)) if status.code().is_some()) {
         stop(&mut running, grace).await;
     }
     match ended {
         Some(ended) => ended.map_err(|source| CliError::failure(RunError::Wait { source })),
         None => Err(CliError::failure(RunError::Lost { name: command.name.clone() })),
     }
+}
+
+/// Runs the command, and stops it if `parent` dies. The lock then has at least a third of its time left.
+async fn watch(command: &LockCommand, parent: Pid) -> Result<ExitCode, CliError> {
+    // The command gets each signal itself, and decides whether to end.
+    let _caught = process::signals()?;
+    let (program, arguments) = command.command.split_first().expect("it is required");
+    let mut running = start(Command::new(program).args(arguments))?;
+    while Pid::parent() == parent {
+        if let Ok(ended) = timeout(LOOK_AGAIN, running.wait()).await {
+            return ended.map(code).map_err(|source| CliError::failure(RunError::Wait { source }));
+        }
+    }
+    stop(&mut running, command.ttl / 4).await;
+    Ok(Exit::Failure.code().into())
+}
+
+fn start(command: &mut Command) -> Result<Child, CliError> {
+    // Every process that the command starts stays a descendant of this process, and so can be stopped.
+    let _only_on_old_systems = set_child_subreaper(true);
+    let program = command.as_std().get_program().to_owned();
+    command.spawn().map_err(|source| CliError::usage(RunError::Start { program, source }))
 }
 
 /// Asks the command and all its descendants to end, and kills those that are left after `grace`.

@@ -4,17 +4,17 @@ use std::io::{self, BufRead, BufReader, Read};
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use quorate_client::{Bucket, Entry, Log, LogError, OpId, Unreadable};
+use quorate_client::{Entry, Log, LogError, OpId, Unreadable};
 use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::transaction::log::{ENTRY_BYTES_MAX, PUSH_MAX};
 use quorate_protocol::{Level, Outcome, ScopedLevel};
-use quorate_text::Decoded;
 use serde::Serialize;
 
 use super::transaction::failed;
 use crate::args::globals::{Globals, Output, connect};
 use crate::error::CliError;
 use crate::error::exit::Exit;
+use crate::input::Decoded;
 use crate::output;
 use crate::output::text;
 use crate::output::text::{OneLine, text_or_base64};
@@ -64,13 +64,16 @@ enum Verb {
         #[arg(long, value_name = "LEVEL", default_value_t = Level::Linearizable.into())]
         level: ScopedLevel,
     },
-    /// Removes the oldest entries.
+    /// Removes the oldest entries, unless a consumer has not processed them.
     Trim {
         /// The log.
         log: String,
         /// The position of the first entry that stays.
         #[arg(long, value_name = "POSITION")]
         before: u64,
+        /// Also remove entries that a consumer has not processed.
+        #[arg(long)]
+        force: bool,
         /// Say what would be lost, and change nothing.
         #[arg(long)]
         dry_run: bool,
@@ -101,14 +104,12 @@ pub(crate) async fn log(LogCommand { verb, bucket }: LogCommand, globals: &Globa
         Verb::Read { from, follow, level, .. } => {
             return read(&log.level(level.base()).scope(level.scope()), from, follow, globals.output).await;
         }
-        Verb::Trim { before, dry_run, .. } => {
-            let mut lines = consumers_behind(&bucket, &name, before).await;
+        Verb::Trim { before, force, dry_run, .. } => {
+            let before = if force { before } else { log.check_trim(before).await? };
             if dry_run {
-                lines.insert(0, plan_of_trim(&log, before).await.map_err(unread)?);
-                return output::dry_run(&lines.join("\n"), globals.output);
+                return output::dry_run(&plan_of_trim(&log, before).await.map_err(unread)?, globals.output);
             }
-            lines.into_iter().for_each(output::note);
-            log.trim(before).await.map(|()| None).map_err(in_doubt)?
+            log.force_trim(before).await.map(|()| None).map_err(in_doubt)?
         }
     };
     match (globals.output, position) {
@@ -132,23 +133,6 @@ async fn plan_of_trim(log: &Log, before: u64) -> Result<String, LogError> {
     })
 }
 
-/// A warning for each consumer that has not come to a position.
-async fn consumers_behind(bucket: &Bucket, log: &[u8], before: u64) -> Vec<String> {
-    let (mut consumers, mut lines) = (bucket.scan().prefix([log, b"/consumer/"].concat()).stream(), Vec::new());
-    while let Some(read) = consumers.next().await {
-        lines.extend(match read {
-            Ok(read) => {
-                let at = read.values().find_map(|text| std::str::from_utf8(text).ok()?.parse::<u64>().ok());
-                let warning =
-                    |at| format!("warning: {} has processed nothing from position {at} on", OneLine(read.key()));
-                at.filter(|at| *at < before).map(warning)
-            }
-            Err(error) => Some(format!("warning: the positions of its consumers are unknown: {error}")),
-        });
-    }
-    lines
-}
-
 /// A push or a trim may have been applied.
 #[derive(Debug, thiserror::Error)]
 #[error("{error}\n  `quorate outcome {op} --key LOG --settle` says what became of it")]
@@ -166,7 +150,9 @@ fn in_doubt(error: quorate_client::Error) -> CliError {
 
 /// Lines that are there together share a push. Returns the position of the last.
 async fn push_lines(log: &Log, is_verbatim: bool) -> Result<Option<u64>, CliError> {
-    let input = if is_verbatim { Decoded::verbatim(io::stdin()) } else { Decoded::new(io::stdin(), None) };
+    let unreadable = |source| CliError::Unreadable { path: "standard input".into(), source };
+    let decoded = || tokio::task::block_in_place(|| Decoded::new(io::stdin(), None));
+    let input = if is_verbatim { Decoded::verbatim(io::stdin()) } else { decoded().map_err(unreadable)? };
     let (mut input, mut last, mut pushed) = (BufReader::with_capacity(1 << 18, input), None, 0);
     loop {
         let mut lines: Vec<Bytes> = Vec::new();
@@ -175,7 +161,7 @@ async fn push_lines(log: &Log, is_verbatim: bool) -> Result<Option<u64>, CliErro
             let read = tokio::task::block_in_place(|| {
                 (&mut input).take(ENTRY_BYTES_MAX as u64 + 2).read_until(b'\n', &mut line)
             });
-            if read.map_err(|source| CliError::Unreadable { path: "standard input".into(), source })? == 0 {
+            if read.map_err(unreadable)? == 0 {
                 return Ok(last);
             }
             if line.pop_if(|byte| *byte == b'\n').is_some() && !is_verbatim {

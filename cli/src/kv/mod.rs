@@ -49,7 +49,7 @@ mod write;
 
 pub(crate) use batch::{Mget, Mput, mget, mput};
 pub(crate) use call::{CallCommand, call, said_lines, value_line};
-pub(crate) use change::{CasCommand, ExpectText, ExpectTextError, Found, IncrCommand, cas, incr};
+pub(crate) use change::{CasCommand, ExpectText, Found, IncrCommand, cas, incr};
 pub(crate) use entries::{EntriesCommand, entries, readable};
 pub(crate) use expiry::{ExpireCommand, PersistCommand, TtlCommand, expire, expires_in, left, persist, ttl};
 pub(crate) use fate::{FateInWords, OutcomeCommand, outcome};
@@ -112,7 +112,7 @@ pub(crate) struct Repeat {
 }
 
 impl Repeat {
-    fn applied_to<T>(&self, change: Change<T>) -> Change<T> {
+    pub(crate) fn applied_to<T>(&self, change: Change<T>) -> Change<T> {
         self.op_id.into_iter().fold(self.idempotency_key.iter().fold(change, Change::idempotency_key), Change::op_id)
     }
 }

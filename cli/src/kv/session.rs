@@ -4,13 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_client::{Session, SessionTextError};
-use quorate_text::Limits;
 
 use crate::bulk::resume::replace;
 use crate::error::CliError;
 
-/// The limits of a session file: enough for the maximum number of keys at the greatest length, with their contexts.
-const LIMITS: Limits = Limits { line_bytes_max: 1 << 20, bytes_max: 128 << 20 };
+/// The size of a session file: enough for the maximum number of keys at the greatest length, with their contexts.
+const MEBIBYTES_MAX: u64 = 128;
 
 /// A session and the file it lives in.
 #[derive(Debug)]
@@ -33,7 +32,7 @@ impl SessionFile {
     /// # Errors
     /// Exit 2 if the file cannot be read or holds something else.
     pub(super) fn open(path: &Path) -> Result<Self, CliError> {
-        let session = match quorate_text::read_to_string(path, LIMITS) {
+        let session = match quorate_config::read_text(path, MEBIBYTES_MAX) {
             Ok(text) => text
                 .trim_end()
                 .parse()

@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use quorate_client::{Bucket, Commit, Committed, Fate, TransactionError, TransactionId};
+use quorate_config::shortened;
 use quorate_protocol::Outcome;
 use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::limits::{TRANSACTION_KEYS_MAX, VALUE_BYTES_MAX};
-use quorate_text::{Limits, shortened};
 use serde::Serialize;
 
 use super::change::{ExpectText, ExpectTextError};
@@ -18,6 +18,7 @@ use super::fate::{self, FateInWords};
 use crate::args::globals::{Globals, Output, connect};
 use crate::error::exit::Exit;
 use crate::error::{CliError, exit_of};
+use crate::input;
 use crate::output::json::{KeyFields, SiblingFields};
 use crate::output::text::OneLine;
 use crate::output::{self, Columns, text};
@@ -106,7 +107,7 @@ pub(crate) enum StepError {
     #[error(transparent)]
     Expectation(#[from] ExpectTextError),
     #[error(transparent)]
-    Words(#[from] text::WordsError),
+    Words(#[from] input::WordsError),
 }
 
 /// A line of standard input is no step. Nothing was sent.
@@ -125,7 +126,7 @@ impl FromStr for Step {
 
     fn from_str(line: &str) -> Result<Self, StepError> {
         let unknown = || StepError::Unknown(line.chars().take(80).collect());
-        let mut words = text::words(line)?;
+        let mut words = input::words(line)?;
         words.first_mut().ok_or_else(unknown)?.make_ascii_lowercase();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let action = match words[..] {
@@ -178,10 +179,16 @@ pub(crate) fn built(bucket: &Bucket, steps: Vec<Step>) -> Result<(Commit, Vec<(S
 }
 
 fn steps_of_stdin() -> Result<Vec<Step>, CliError> {
-    let mut steps = Vec::new();
-    for (line, text) in (1..).zip(text::stdin_lines(Limits::in_all(STEPS_BYTES_MAX))) {
-        let text = text.map_err(|source| CliError::Unreadable { path: "standard input".into(), source })?;
-        if !text::words(&text).is_ok_and(|words| words.is_empty()) {
+    let unreadable = |source| CliError::Unreadable { path: "standard input".into(), source };
+    let (mut steps, mut bytes) = (Vec::new(), 0);
+    for (line, text) in (1..).zip(input::lines(std::io::stdin(), STEPS_BYTES_MAX).map_err(unreadable)?) {
+        let text = text.map_err(unreadable)?;
+        bytes += text.len() + 1;
+        if bytes > STEPS_BYTES_MAX {
+            let limit = format!("it is larger than the limit of {} MiB", STEPS_BYTES_MAX >> 20);
+            return Err(unreadable(std::io::Error::other(limit)));
+        }
+        if !input::words(&text).is_ok_and(|words| words.is_empty()) {
             steps.push(text.parse().map_err(|error| CliError::usage(WrongStep { line, error }))?);
         }
     }

@@ -16,7 +16,6 @@ use bytes::Bytes;
 use quorate_protocol::api::failure::{Reason, Sized};
 use quorate_protocol::api::validate::{check_key, check_length};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
-use quorate_text::{Decoded, Limits, Lines, Lookalike};
 
 /// The line breaks that the tool `base64` puts into longer texts.
 const LINE_ENDS: [char; 2] = ['\r', '\n'];
@@ -120,46 +119,6 @@ impl fmt::Display for OneLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&Shown(self.0).to_string().replace('\n', "\\n").replace('\t', "\\t"))
     }
-}
-
-/// The lines of standard input, with encoding and line ends detected.
-pub(crate) fn stdin_lines(limits: Limits) -> Lines<io::Stdin> {
-    Lines::new(Decoded::new(io::stdin(), None), limits)
-}
-
-/// Why a line cannot be split into words.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum WordsError {
-    #[error("a quote is not closed")]
-    OpenQuote,
-    #[error("a word begins with {0}; write a plain quote, or put the word in plain quotes to keep this one")]
-    Typographic(Lookalike),
-}
-
-/// Splits a line at blanks that are not within quotes of either kind. A `#` that begins a word begins a comment.
-pub(crate) fn words(line: &str) -> Result<Vec<String>, WordsError> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
-    for c in line.chars() {
-        match quote {
-            Some(open) if c == open => quote = None,
-            Some(_) => word.get_or_insert_default().push(c),
-            None if c == '"' || c == '\'' => {
-                quote = Some(c);
-                word.get_or_insert_default();
-            }
-            None if c == '#' && word.is_none() => return Ok(words),
-            None if c.is_whitespace() => words.extend(word.take()),
-            None => match Lookalike::of(c) {
-                Some(found) if found.is_quote() && word.is_none() => return Err(WordsError::Typographic(found)),
-                _ => word.get_or_insert_default().push(c),
-            },
-        }
-    }
-    if quote.is_some() {
-        return Err(WordsError::OpenQuote);
-    }
-    words.extend(word);
-    Ok(words)
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ pub(super) fn start(settings: &Log) -> Result<SetFilter, CliError> {
 
 /// Puts a plain line between the lines of the log. No filter silences that line.
 pub(super) fn note(text: impl Display) {
-    log::write((output::escaped_for(&io::stderr(), text) + "\n").into_bytes());
+    log::write((output::escaped_for(&io::stderr(), text) + "\n").as_bytes());
 }
 
 pub(super) fn filter_of(settings: &Log) -> Result<EnvFilter, CliError> {

@@ -5,6 +5,7 @@
 use quorate_checker::Overall;
 use quorate_checker::measure::report::{self, PromiseVerdict};
 use quorate_lab::story::Story;
+use textwrap::{WordSeparator, WordSplitter, WrapAlgorithm};
 
 use crate::output::Count;
 
@@ -250,20 +251,9 @@ pub(super) fn verdict(level: &report::Level) -> String {
 
 /// Text in lines of at most so many columns, each after an indent.
 pub(super) fn wrapped(text: &str, width: usize, indent: &str) -> String {
-    let mut lines: Vec<String> = Vec::new();
-    let mut line = String::new();
-    for word in text.split_whitespace() {
-        if !line.is_empty() && indent.len() + line.chars().count() + 1 + word.chars().count() > width {
-            lines.push(format!("{indent}{line}"));
-            line.clear();
-        }
-        if !line.is_empty() {
-            line.push(' ');
-        }
-        line.push_str(word);
-    }
-    lines.push(format!("{indent}{line}"));
-    lines.join("\n")
+    let options = textwrap::Options::new(width).initial_indent(indent).subsequent_indent(indent).break_words(false);
+    let options = options.word_separator(WordSeparator::AsciiSpace).word_splitter(WordSplitter::NoHyphenation);
+    textwrap::fill(&Vec::from_iter(text.split_whitespace()).join(" "), options.wrap_algorithm(WrapAlgorithm::FirstFit))
 }
 
 #[cfg(test)]

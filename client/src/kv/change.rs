@@ -181,9 +181,9 @@ impl<T> Change<T> {
         Self { target, verb, change, ttl: None, read, unencodable: None }
     }
 
-    /// The value expires after this time, see [`Write::ttl`](crate::Write::ttl). An increment or an append sets the
-    /// expiry anew each time; without this, it keeps the key's expiry. Changes that store no value refuse an expiry,
-    /// and so does `set_if_greater`.
+    /// The value expires after this time, see [`Write::ttl`](crate::Write::ttl). An increment sets the expiry only
+    /// if the key has none, so it counts within a fixed window. An append sets the expiry anew. Without this option,
+    /// both keep the key's expiry. Changes that store no value refuse an expiry, and so does `set_if_greater`.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
@@ -289,7 +289,8 @@ impl<T> Change<T> {
 
     /// After a conflict, this also returns the values that the key has.
     async fn send(self, needs_context: bool, budget: Budget) -> Result<(Changed<T>, Option<Vec<Bytes>>), Error> {
-        let (change, content) = (self.expiring()?, self.target.idempotency_key.as_ref().and_then(|_| self.content()));
+        let (mut change, content) =
+            (self.expiring()?, self.target.idempotency_key.as_ref().and_then(|_| self.content()));
         let Self { mut target, verb, ttl, read, unencodable, .. } = self;
         if let Some(problem) = unencodable {
             return Err(Error::Json { operation: target.operation(verb, None, None), problem });
@@ -300,6 +301,13 @@ impl<T> Change<T> {
             .and_then(|()| ttl.map(ttl_ms).transpose())
             .map_err(|reason| target.invalid(verb, None, reason))?;
         let (snapshot, info) = target.prepare(verb, Access::Write, budget).await?;
+        if let paxos::Change::Modify(Function::IncrementUntil(by, None)) = change
+            && Box::pin(target.has_receipts(budget))
+                .await
+                .map_err(|it| it.into_failure_of(target.operation(verb, None, None)))?
+        {
+            change = paxos::Change::Modify(Function::IncrementWithin(by, None));
+        }
         let named = match target.is_named() {
             true => Box::pin(target.name(verb, (content.as_deref(), None), budget)).await?,
             false => None,

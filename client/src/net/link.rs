@@ -4,6 +4,7 @@
 //! - *Upon an operation without a connection*: connect, once for all operations that wait; within the connect time-out.
 //! - *Upon a failed connect, a broken connection, or silence*: suspect the node. Operations then prefer other nodes.
 //!   One that still comes here uses the connection if it is open, and otherwise fails at once.
+//! - *Upon a renewed certificate*: make a new connection for further operations. Those at work end on the old one.
 //! - *While the node is suspected*: a task probes it, with backoff, until it answers or the client is dropped.
 //! - *While long polls wait*: send heartbeats. One that gets no answer ends the polls, and the connection.
 //! - *Upon an eventual write*: say by when it must begin, by the node's clock. The client samples that clock when it
@@ -174,10 +175,14 @@ impl Channel {
         let started = tarpc::client::new(config, transport::framed(stream));
         let channel = Self { version, ..Self::new(Calls::Remote(started.client, version), tick, settings.clock) };
         let closes = ClosesOnDrop(Arc::clone(&channel.open));
-        let dispatch = started.dispatch;
+        let (dispatch, network) = (started.dispatch, Arc::clone(&settings.network));
         tokio::spawn(async move {
-            let _closes = closes;
-            match dispatch.await {
+            let retires = async {
+                network.renewed().await;
+                drop(closes);
+                std::future::pending().await
+            };
+            match tokio::select! { biased; ended = dispatch => ended, never = retires => never } {
                 Ok(()) => debug!(%node, "connection closed"),
                 Err(error) => debug!(%node, %error, "connection broke"),
             }

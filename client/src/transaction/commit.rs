@@ -8,6 +8,7 @@ mod named;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::IntoFuture;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -168,6 +169,13 @@ impl Commit {
         self.with(key, Update::Modify(Function::Increment(by)), None)
     }
 
+    /// Adds to a number, and has the key expire after `ttl` unless it has an expiry.
+    pub fn incr_for(self, key: impl AsRef<[u8]>, by: i64, ttl: Duration) -> Self {
+        let mut commit = self.incr(&key, by);
+        commit.set_expiry(key, Expiry::AfterFirstCount(ttl));
+        commit
+    }
+
     /// Appends to a value.
     pub fn append(self, key: impl AsRef<[u8]>, tail: impl IntoBytes) -> Self {
         self.with(key, Update::Modify(Function::Append(tail.into_bytes())), None)
@@ -314,7 +322,9 @@ impl Commit {
         self.has_key_clash |= self.parts.get(&name).is_some_and(|(part, _)| part.is_get());
         let (part, expires) = self.parts.entry(name).or_default();
         part.update.get_or_insert(ONLY_EXPIRY);
-        *expires = expiry;
+        if !matches!((*expires, expiry), (Expiry::After(_) | Expiry::AfterFirstCount(_), Expiry::AfterFirstCount(_))) {
+            *expires = expiry;
+        }
     }
 
     /// The body of a JSON value. An error waits for the commit.
@@ -354,6 +364,11 @@ impl Commit {
         {
             update = Some(Update::Blind(body.clone()));
         }
+        if let (Some(Update::Modify(Function::Increment(by))), Expiry::AfterFirstCount(_)) = (&update, expiry)
+            && self.bucket.inner.has_receipts.load(Ordering::Relaxed)
+        {
+            update = Some(Update::Modify(Function::IncrementWithin(*by, None)));
+        }
         if *expiry != Expiry::OfUpdate {
             let expiring = update.and_then(|update| update.until(None));
             update = Some(expiring.ok_or_else(|| self.unsupported("expiry for a log"))?);
@@ -364,7 +379,7 @@ impl Commit {
         {
             update = update.map(|update| update.fenced(fence.into()));
         }
-        let ttl = if let Expiry::After(ttl) = expiry { Some(*ttl) } else { None };
+        let ttl = if let Expiry::After(ttl) | Expiry::AfterFirstCount(ttl) = expiry { Some(*ttl) } else { None };
         let ttl_ms = ttl.map(ttl_ms).transpose().map_err(|reason| self.invalid(Verb::Commit, reason))?;
         Ok(KeyPart { key, part: Part { expect, update }, ttl_ms })
     }
@@ -481,6 +496,11 @@ impl Commit {
                     Box::pin(inner.settle_first(key, (&snapshot, &info), self.bucket.settings.via, budget)).await;
                 settled.map_err(|ended| ended.into_error(self.operation(verb, None), budget))?;
             }
+        }
+        if let Some(((_, key), _)) = self.parts.iter().find(|(_, (_, it))| matches!(it, Expiry::AfterFirstCount(_))) {
+            // The client learns whether the cluster has version 22.
+            let asked = Box::pin(self.bucket.target_of(key.clone()).has_receipts(budget)).await;
+            asked.map_err(|error| error.into_failure_of(self.operation(verb, None)))?;
         }
         let (digest, mut after_ms) = (digest(&keys), 0);
         let parts = keys.into_iter().zip(self.parts.values()).map(|(key, part)| self.key_part(key, part));

@@ -168,8 +168,42 @@ impl Log {
     /// Removes the entries before a position, and waits until their space is given back.
     ///
     /// # Errors
-    /// The trim failed, as any linearizable change can. The call can be repeated.
+    /// A [`Consumer`] has not processed those entries, or the trim failed as any linearizable change can. The call can
+    /// be repeated.
     pub async fn trim(&self, before: u64) -> Result<(), Error> {
+        self.refuse_idempotency_key(Verb::Trim)?;
+        self.force_trim(self.check_trim(before).await?).await
+    }
+
+    /// Checks that a trim removes no entry that a [`Consumer`] still needs. Returns `before`, or the end of the log if
+    /// the slowest consumer is there.
+    ///
+    /// # Errors
+    /// A consumer is behind, or the positions of the consumers cannot be read.
+    pub async fn check_trim(&self, before: u64) -> Result<u64, Error> {
+        let consumers = self.bucket.scan().prefix(self.consumer("").key).at_level(Level::Quorum);
+        let (mut consumers, mut slowest) = (consumers.stream(), None);
+        while let Some(read) = consumers.next().await.transpose()? {
+            let positions = read.values().filter_map(|text| number(text).ok()?.try_into().ok());
+            slowest = positions.map(|at: u64| (at, read.key().clone())).chain(slowest).min();
+        }
+        let Some((position, key)) = slowest.filter(|(position, _)| *position < before) else { return Ok(before) };
+        match self.clone().at_level(Level::Linearizable).read(position).await {
+            Ok(entries) if entries.is_empty() => Ok(position),
+            Err(LogError::Unreadable { why: Unreadable::Trimmed { first }, .. }) if before <= first => Ok(before),
+            Err(LogError::Failed(error)) => Err(error),
+            _ => {
+                let reason = Reason::Unprocessed { consumer: KeyText(&key).to_string(), position };
+                Err(self.bucket.target_of(self.name.clone()).invalid(Verb::Trim, None, reason))
+            }
+        }
+    }
+
+    /// Like [`trim`](Self::trim), but also removes entries that a consumer has not processed.
+    ///
+    /// # Errors
+    /// The trim failed, as any linearizable change can. The call can be repeated.
+    pub async fn force_trim(&self, before: u64) -> Result<(), Error> {
         self.refuse_idempotency_key(Verb::Trim)?;
         let trim = |before| Change::of_log(self.bucket.target_of(self.name.clone()), LogChange::Trim(before));
         let (mut left, mut since) = (trim(before).await?, Instant::now());

@@ -15,6 +15,8 @@ pub(crate) enum Expiry {
     #[default]
     OfUpdate,
     After(Duration),
+    /// Like `After`, but an increment keeps the expiry that its key has.
+    AfterFirstCount(Duration),
     Never,
 }
 

@@ -15,7 +15,8 @@ use super::json::StoredValue;
 use super::kv::ttl;
 use super::problem::Problem;
 use super::request::{
-    ApiRequest, Attempted, DEADLINE, Fenced, IDEMPOTENCY_KEY, InSession, KeyPath, LEVEL, Named, SESSION, parsed,
+    ApiRequest, Attempted, DEADLINE, Fenced, IDEMPOTENCY_KEY, InSession, KeyPath, LEVEL, Named, SESSION, check_room,
+    parsed,
 };
 use crate::idempotency::{IdempotencyKey, fitting, judged};
 
@@ -28,7 +29,7 @@ pub(super) struct Changed {
 /// Change a key by consensus
 ///
 /// The words are one of `append KEY TAIL`, `set_if_greater KEY NUMBER`, `expire KEY TIME`, `persist KEY`,
-/// `push LOG ENTRY..` and `trim LOG POSITION`.
+/// `push LOG ENTRY..` and `trim LOG POSITION [force]`.
 #[utoipa::path(post, path = "/v1/change", tag = "Keys",
     request_body(content = Words, example = json!(["push", "orders", "milk"])),
     params(InSession, Attempted, Fenced,
@@ -43,6 +44,7 @@ pub(super) async fn change(request: ApiRequest, body: axum::body::Body) -> Resul
     let (words, _held) = request.json::<Words>(body, BYTES_MAX).await?;
     request.head.takes(&["bucket", "fence", "ttl", LEVEL, SESSION, DEADLINE, IDEMPOTENCY_KEY])?;
     let (words, (bucket, session)) = (words.bytes()?, request.bucket_in_session(&request.bucket_name()?)?);
+    check_room(session.as_ref(), words.get(1).map_or(&[], |key| key))?;
     let (name, bucket) = (name(&request, &words)?, request.fenced(bucket)?);
     let named = fitting(bucket.clone(), name);
     let expiry = ttl(request.head.query("ttl")?)?;
@@ -57,12 +59,15 @@ pub(super) async fn change(request: ApiRequest, body: axum::body::Body) -> Resul
         (b"push", [log, entries @ ..]) => once(named.log(log).push_once(entries.to_vec())?, name).await? as i64,
         // A trim takes several operations, and is harmless to repeat.
         (b"trim", [log, before]) => bucket.log(log).trim(parsed("position", before)?).await.map(|()| 0)?,
+        (b"trim", [log, before, force]) if force == "force" => {
+            bucket.log(log).force_trim(parsed("position", before)?).await.map(|()| 0)?
+        }
         _ => return Err(Problem::invalid("there is no such change; /openapi.json lists them with their words")),
     };
     Ok((session.map(|token| [("quorate-session", token.to_string())]), Json(Changed { result })).into_response())
 }
 
-/// Counts or appends, and sets the expiry in the same step. Refuses any other command.
+/// Counts or appends, with an expiry in the same step. Refuses any other command.
 pub(super) async fn with_expiry(
     bucket: &Bucket,
     words: &[Bytes],

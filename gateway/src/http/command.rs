@@ -18,7 +18,7 @@ use super::json::one_of;
 use super::kv::ttl;
 use super::problem::Problem;
 use super::request::{
-    ApiRequest, Attempted, DEADLINE, Fenced, IDEMPOTENCY_KEY, InSession, LEVEL, MERGE, Named, SESSION,
+    ApiRequest, Attempted, DEADLINE, Fenced, IDEMPOTENCY_KEY, InSession, LEVEL, MERGE, Named, SESSION, check_room,
 };
 use crate::idempotency::{IdempotencyKey, fitting, judged};
 use crate::redis::{CallError, Said, call_as, command_of};
@@ -107,6 +107,7 @@ pub(super) async fn run(request: ApiRequest, body: axum::body::Body) -> Result<R
     let words = words.bytes()?;
     let name = name(&request, &words)?;
     let (bucket, session) = request.bucket_in_session(&request.bucket_name()?)?;
+    check_room(session.as_ref(), words.get(1).map_or(&[], |key| key))?;
     let bucket = request.fenced(bucket)?;
     tell_of_merging(&request, &bucket).await?;
     let bucket = fitting(bucket, name);

@@ -7,7 +7,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::problem::Problem;
-use super::request::{ApiRequest, DEADLINE, InSession, KeyPath, LEVEL, Named, SESSION};
+use super::request::{ApiRequest, DEADLINE, InSession, KeyPath, LEVEL, Named, SESSION, check_room};
 use crate::paging::{Entry, PAGE_ENTRIES_MAX, read_page};
 
 #[derive(Serialize, ToSchema)]
@@ -33,7 +33,7 @@ pub(super) struct Entries {
     responses((status = 200, description = "A page.", body = Entries),
         (status = 404, description = "The key has no value.", body = Problem,
             content_type = "application/problem+json"),
-        (status = 409, description = "The key holds another type.", body = Problem,
+        (status = 409, description = "The key holds another type, or the cursor has lost its place.", body = Problem,
             content_type = "application/problem+json")))]
 pub(super) async fn entries(request: ApiRequest) -> Result<Response, Problem> {
     request.head.takes(&["cursor", "limit", LEVEL, SESSION, DEADLINE])?;
@@ -43,6 +43,7 @@ pub(super) async fn entries(request: ApiRequest) -> Result<Response, Problem> {
     }
     let KeyPath { bucket, key } = request.head.key_path();
     let (bucket, session) = request.bucket_in_session(&bucket)?;
+    check_room(session.as_ref(), &key)?;
     let read = read_page(&bucket, &key, cursor, limit).await;
     let answer = match read.map_err(|error| Problem::from(error).through(&bucket))?.1 {
         Ok(Some(page)) => Ok(Json(Entries {

@@ -95,7 +95,7 @@ impl Item {
     pub(super) fn decoded(mut self, wants_json: bool) -> Self {
         for stored in self.siblings.iter_mut().flatten().filter(|_| wants_json) {
             let json = stored.value.as_deref().and_then(|text| serde_json::from_str::<&RawValue>(text).ok());
-            stored.json = json.and_then(|json| RawValue::from_string(compact(json)).ok());
+            stored.json = json.and_then(|json| RawValue::from_string(compact(json.get())).ok());
             stored.value.take_if(|_| stored.json.is_some());
         }
         self
@@ -159,7 +159,7 @@ impl GivenValue {
 
     pub(super) fn bytes(self) -> Result<Bytes, Problem> {
         match (self.json, self.value.is_some() || self.value_base64.is_some()) {
-            (Some(json), false) => Ok(compact(&json).into()),
+            (Some(json), false) => Ok(compact(json.get()).into()),
             (None, true) => one_of("value", self.value, self.value_base64),
             _ => Err(Problem::invalid("give exactly one of value, value_base64 and json")),
         }
@@ -177,15 +177,18 @@ pub(super) fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Box<
     Deserialize::deserialize(field).map(Some)
 }
 
-/// Drops the white space between tokens. Numbers keep their digits, and objects their order.
-fn compact(json: &RawValue) -> String {
-    let (mut is_in_text, mut is_escaped) = (false, false);
-    let stays = |letter: &char| {
-        is_in_text ^= *letter == '"' && !is_escaped;
-        is_escaped = *letter == '\\' && !is_escaped;
-        is_in_text || !letter.is_ascii_whitespace()
-    };
-    json.get().chars().filter(stays).collect()
+/// Drops the white space between the tokens of valid JSON. Numbers keep their digits, and objects their order.
+#[must_use]
+pub fn compact(json: &str) -> String {
+    let (mut bytes, mut is_in_text, mut is_escaped) = (Vec::from(json), false, false);
+    if bytes.iter().fold(false, |has_space, byte| has_space | (*byte <= b' ')) {
+        bytes.retain(|byte| {
+            is_in_text ^= *byte == b'"' && !is_escaped;
+            is_escaped = *byte == b'\\' && !is_escaped;
+            is_in_text || !byte.is_ascii_whitespace()
+        });
+    }
+    String::from_utf8(bytes).expect("only ASCII is left out")
 }
 
 /// Refuses the first field that is given, but is not for this kind of operation.
@@ -202,5 +205,7 @@ pub(super) fn event(name: &str, data: impl Serialize) -> Event {
 
 /// Server-sent events.
 pub(super) fn events(events: impl Stream<Item = Event> + Send + 'static) -> Response {
-    Sse::new(events.map(Ok::<_, Infallible>)).keep_alive(KeepAlive::default()).into_response()
+    // nginx would hold the events back until its buffer is full.
+    let unbuffered = [("x-accel-buffering", "no")];
+    (unbuffered, Sse::new(events.map(Ok::<_, Infallible>)).keep_alive(KeepAlive::default())).into_response()
 }

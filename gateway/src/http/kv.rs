@@ -10,18 +10,19 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::FutureExt;
 use quorate_client::{
-    Body, Bucket, Cas, Change, Context, Expect, Get, MediaType, Receipt, ReplicaStatus, ScopedLevel, Sibling, Token,
-    Write,
+    Body, Bucket, Cas, Change, Context, Expect, Get, Level, MediaType, Read, Receipt, ReplicaStatus, ScopedLevel,
+    Sibling, Token, Write,
 };
 use quorate_protocol::admission::users::UserName;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
+use super::condition::Condition;
 use super::json::{Item, StoredValue};
 use super::problem::Problem;
 use super::request::{
     ApiRequest, Attempted, CONTEXT, DEADLINE, Fenced, Head, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, InSession,
-    KeyPath, LEVEL, Named, SESSION, parsed,
+    KeyPath, LEVEL, Named, SESSION, check_room, parsed,
 };
 use crate::idempotency::{IdempotencyKey, fitting, judged};
 use crate::session_token::SessionToken;
@@ -31,6 +32,9 @@ const BYTES: &str = "application/octet-stream";
 
 /// The end of the year 9999, in milliseconds since 1970.
 const EXPIRES_MS_MAX: u64 = 253_402_300_799_999;
+
+/// How often a write reads its key again, if the key changes and still meets the condition.
+const CONDITION_TRIES_MAX: usize = 32;
 
 /// The options of a `PUT`. A `DELETE` takes all but the first two.
 const OF_PUT: [&str; 10] =
@@ -53,13 +57,19 @@ pub(super) struct WriteOptions {
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
+#[expect(dead_code, reason = "it only describes")]
 struct Conditions {
-    /// Compare-and-set: only if the key still has this `ETag`. Linearizable.
-    #[param(rename = "If-Match", nullable = false, pattern = r#"^"?([0-9]+\.){4}[0-9]+"?$"#)]
+    /// Only if the key has this `ETag` or one of a list, or with `*` any value. Linearizable.
+    #[param(rename = "If-Match", nullable = false)]
     if_match: Option<String>,
-    /// `*`: only if the key has no value. Linearizable.
-    #[param(rename = "If-None-Match", nullable = false, pattern = r"^\*$")]
+    /// Only if the key has no such `ETag`, or with `*` no value. Linearizable.
+    #[param(rename = "If-None-Match", nullable = false)]
     if_none_match: Option<String>,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+struct OfWrite {
     /// Replace the values that the answer with this context has shown, and no others.
     #[param(rename = "Quorate-Context", nullable = false)]
     context: Option<String>,
@@ -95,7 +105,7 @@ pub(super) struct Done {
 }
 
 /// Read a key
-#[utoipa::path(get, path = "/v1/kv/{bucket}/{key}", tag = "Keys", params(KeyPath, Named, InSession,
+#[utoipa::path(get, path = "/v1/kv/{bucket}/{key}", tag = "Keys", params(KeyPath, Named, InSession, Conditions,
     ("siblings" = Option<bool>, Query, description = "List the values of a key that has several, with status 300."),
 ), responses(
     (status = 200, description = "The value, with its content type.", content_type = "*/*", headers(
@@ -109,6 +119,9 @@ pub(super) struct Done {
     )),
     (status = 300, description = "The key has several values, and `siblings=true` or `Accept: multipart/mixed` asks.",
         content((Item = "application/json"), (Raw = "multipart/mixed"))),
+    (status = 304, description = "The key has a tag of `If-None-Match`."),
+    (status = 412, description = "`If-Match` does not hold.", body = Problem,
+        content_type = "application/problem+json"),
     (status = 404, description = "The key has no value.", body = Problem, content_type = "application/problem+json"),
     (status = 409, description = "The key has several values, and the request does not ask for them.", body = Problem,
         content_type = "application/problem+json"),
@@ -122,6 +135,7 @@ pub(super) struct Reading {
     read: <Get as IntoFuture>::IntoFuture,
     bucket: Bucket,
     session: Option<SessionToken>,
+    condition: Option<Box<Condition>>,
     wants_parts: bool,
     /// Whether the answer may list several values.
     takes_siblings: bool,
@@ -130,13 +144,17 @@ pub(super) struct Reading {
 
 impl Reading {
     pub(super) fn of(request: ApiRequest) -> Result<Self, Problem> {
-        request.head.takes(&[LEVEL, SESSION, DEADLINE, "siblings"])?;
+        request.head.takes(&[LEVEL, SESSION, DEADLINE, IF_MATCH, IF_NONE_MATCH, "siblings"])?;
         let wants_parts = request.head.accepts("multipart/mixed");
         let asks = request.head.query("siblings")?.unwrap_or(wants_parts);
         let KeyPath { bucket, key } = request.head.key_path();
         let (bucket, session) = request.bucket_in_session(&bucket)?;
+        check_room(session.as_ref(), &key)?;
+        let condition = Condition::of(&request.head)?.map(Box::new);
+        let bucket = if condition.is_some() { bucket.at_level(Level::Linearizable) } else { bucket };
         Ok(Self {
             read: bucket.get(key).into_future(),
+            condition,
             bucket,
             session,
             wants_parts,
@@ -148,8 +166,11 @@ impl Reading {
     pub(super) fn answer(self) -> impl Future<Output = Result<Response, Problem>> {
         self.read.map(move |read| {
             let read = read.map_err(|error| Problem::from(error).through(&self.bucket))?;
+            let unmet = self.condition.and_then(|condition| condition.unmet(&read));
             let mut response = match read.siblings() {
                 [] => Problem::new(StatusCode::NOT_FOUND, "the key has no value").into_response(),
+                _ if unmet == Some(StatusCode::NOT_MODIFIED) => StatusCode::NOT_MODIFIED.into_response(),
+                _ if unmet.is_some() => return Err(not_as_read(&read)),
                 [only] => raw(only, self.empty),
                 // Without `Quorate-Context`: with that header, a client of 0.1.3 would take the key for absent.
                 several if !self.takes_siblings => return Err(Problem::siblings(several.len())),
@@ -169,7 +190,7 @@ impl Reading {
 
 /// Write a key
 #[utoipa::path(put, path = "/v1/kv/{bucket}/{key}", tag = "Keys", responses(Answers),
-    params(KeyPath, Named, InSession, Conditions, Attempted, Fenced,
+    params(KeyPath, Named, InSession, Conditions, OfWrite, Attempted, Fenced,
         ("expires_ms" = Option<u64>, Query,
             description = "The value expires at this time, in milliseconds since 1970."),
         ("ttl" = Option<String>, Query, description = "The value expires after this time.", example = "30s")),
@@ -191,7 +212,7 @@ pub(super) async fn put(request: ApiRequest, body: axum::body::Body) -> Result<R
     delete,
     path = "/v1/kv/{bucket}/{key}",
     tag = "Keys",
-    params(KeyPath, Named, InSession, Conditions, Attempted, Fenced),
+    params(KeyPath, Named, InSession, Conditions, OfWrite, Attempted, Fenced),
     responses(Answers)
 )]
 pub(super) async fn delete(request: ApiRequest) -> Result<Response, Problem> {
@@ -205,10 +226,16 @@ async fn write(request: &ApiRequest, body: Body) -> Result<Response, Problem> {
         WriteOptions::of(&request.head, &body, request.gateway().node.now_ms(), request.caller.principal.user_name())?,
     );
     let (bucket, session) = request.bucket_in_session(&bucket)?;
-    if let (Some(name), None) = (&mut options.op, &options.expect) {
+    check_room(session.as_ref(), &key)?;
+    let (condition, fenced) = (Condition::of(&request.head)?, request.fenced(bucket.clone())?);
+    options.expect = condition.as_ref().and_then(Condition::expect);
+    if let (Some(name), None) = (&mut options.op, &condition) {
         *name = name.at(request.level_in(bucket.name())?);
     }
-    let written = options.write(request.fenced(bucket.clone())?, &key, body).await;
+    let written = match condition.filter(|_| options.expect.is_none()) {
+        Some(condition) => Box::pin(options.write_if(&condition, fenced, &key, body)).await,
+        None => options.write(fenced, &key, body).await,
+    };
     let Done { context, token, receipt } = written.map_err(|problem| problem.through(&bucket))?;
     let mut response = StatusCode::NO_CONTENT.into_response();
     describe(response.headers_mut(), &context, token, bucket.scoped(receipt.level), &receipt);
@@ -218,12 +245,8 @@ async fn write(request: &ApiRequest, body: Body) -> Result<Response, Problem> {
 
 impl WriteOptions {
     pub(super) fn of(head: &Head, body: &Body, now_ms: u64, user: Option<&UserName>) -> Result<Self, Problem> {
-        let given = Conditions {
-            if_match: head.header("if-match")?,
-            if_none_match: head.header("if-none-match")?,
-            context: head.header("quorate-context")?,
-            idempotency_key: head.header("idempotency-key")?,
-        };
+        let given =
+            OfWrite { context: head.header("quorate-context")?, idempotency_key: head.header("idempotency-key")? };
         let context = given.context.map(|context| parsed("Quorate-Context", context.as_bytes())).transpose()?;
         let attempt = head.attempted()?.attempt;
         let named = |key: String| {
@@ -232,11 +255,34 @@ impl WriteOptions {
                 .ok_or_else(|| Problem::invalid("Idempotency-Key is empty"))
         };
         Ok(Self {
-            expect: expected(given.if_match, given.if_none_match)?,
+            expect: None,
             op: given.idempotency_key.map(named).transpose()?,
             context,
             ttl: ttl_of(body, head.query("ttl")?)?,
         })
+    }
+
+    /// Reads the key, and writes it by compare-and-set if it meets the condition.
+    async fn write_if(self, condition: &Condition, bucket: Bucket, key: &[u8], body: Body) -> Result<Done, Problem> {
+        // A retry would judge the condition by what its first attempt has written.
+        if self.op.is_some() {
+            return Err(Problem::invalid(
+                "with Idempotency-Key, give If-Match with one token, or If-None-Match with *",
+            ));
+        }
+        for _ in 0..CONDITION_TRIES_MAX {
+            let read = bucket.get(key).at_level(Level::Linearizable).await?;
+            if condition.unmet(&read).is_some() {
+                return Err(not_as_read(&read));
+            }
+            let options =
+                Self { expect: Some(token_of(&read).into()), context: self.context.clone(), op: None, ..self };
+            match options.write(bucket.clone(), key, body.clone()).await {
+                Err(problem) if problem.0.token.is_some() => {}
+                written => return written,
+            }
+        }
+        Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "others keep changing the key; not applied"))
     }
 
     pub(super) async fn write(self, bucket: Bucket, key: &[u8], body: Body) -> Result<Done, Problem> {
@@ -255,15 +301,29 @@ impl WriteOptions {
         let cas = op.into_iter().fold(bucket.cas(key).expect(expect).write(body), Change::op_id);
         let done = ttl.into_iter().fold(cas, Change::ttl).in_full().await.map_err(judged)?;
         if let Cas::Conflict { current } = done.value {
-            let mut problem = Problem::new(StatusCode::PRECONDITION_FAILED, "the key is not as expected");
-            problem.0.current = current.values.map(|values| values.iter().map(StoredValue::from).collect());
-            problem.0.token = Some(current.token.to_string());
-            return Err(problem);
+            let values = current.values.map(|values| values.iter().map(StoredValue::from).collect());
+            return Err(not_as_expected(values, current.token));
         }
         Ok(Done { context: done.context().clone(), token: Some(done.token()), receipt: done.receipt().clone() })
     }
 }
 
+fn not_as_expected(current: Option<Vec<StoredValue>>, token: Token) -> Problem {
+    let mut problem = Problem::new(StatusCode::PRECONDITION_FAILED, "the key is not as expected");
+    problem.0.current = current;
+    problem.0.token = Some(token.to_string());
+    problem
+}
+
+fn not_as_read(read: &Read) -> Problem {
+    not_as_expected(Some(read.values().map(StoredValue::from).collect()), token_of(read))
+}
+
+fn token_of(read: &Read) -> Token {
+    read.token().expect("a linearizable read has a token")
+}
+
+/// The condition of an operation in a batch or a transaction.
 pub(super) fn expected(if_match: Option<String>, if_none_match: Option<String>) -> Result<Option<Expect>, Problem> {
     match (if_match, if_none_match.as_deref()) {
         (None, None) => Ok(None),

@@ -233,6 +233,14 @@ impl Head {
     }
 }
 
+/// Refuses a request if the session token of its answer, which also has `key`, might not get through a proxy.
+pub(super) fn check_room(session: Option<&SessionToken>, key: &[u8]) -> Result<(), Problem> {
+    if session.is_some_and(|token| !token.has_room_for(key)) {
+        return Err(Problem::invalid("the session token would grow beyond what proxies take: keep one for each key"));
+    }
+    Ok(())
+}
+
 /// The first header with this lower-case name. A linear search of a few headers costs less than parsing the name.
 pub(super) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
     headers.keys().find(|found| found.as_str() == name).and_then(|found| headers.get(found))
@@ -326,6 +334,13 @@ impl ApiRequest {
     pub(super) async fn read(&self, mut body: Body, bytes_max: usize) -> Result<(Bytes, Unread), Problem> {
         let too_large =
             || Problem::new(StatusCode::PAYLOAD_TOO_LARGE, format!("the body has more than {bytes_max} bytes"));
+        if header(&self.head.headers, "content-range").is_some() {
+            return Err(Problem::invalid("Content-Range is not supported: send the whole value"));
+        }
+        if header(&self.head.headers, "content-encoding").is_some_and(|coding| coding != "identity") {
+            let detail = "Content-Encoding is not supported: send the content as it is, or leave the header out";
+            return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
+        }
         if body.size_hint().lower() > bytes_max as u64 {
             return Err(too_large());
         }
@@ -383,7 +398,8 @@ pub fn read_any_request(bytes: &[u8]) -> usize {
         head.header::<super::delivery::Delivery>("quorate-delivery").is_ok()
             && head.named().is_ok()
             && head.session().is_ok(),
-        super::kv::WriteOptions::of(&head, &quorate_client::Body::Tombstone, 0, None).is_ok(),
+        super::condition::Condition::of(&head).is_ok()
+            && super::kv::WriteOptions::of(&head, &quorate_client::Body::Tombstone, 0, None).is_ok(),
     ];
     batch + parts.into_iter().filter(|is_good| *is_good).count()
 }

@@ -259,6 +259,9 @@ impl Step {
             }
             Command => with_command(commit, key, self.command.map(Words::bytes).transpose()?.unwrap_or_default())?,
             Delete => commit.delete(key),
+            Incr if let Some(ttl) = ttl(self.ttl.clone())? => {
+                return Ok(commit.incr_for(key, self.by.unwrap_or(1), ttl));
+            }
             Incr => commit.incr(key, self.by.unwrap_or(1)),
             Append => commit.append(key, value.bytes()?),
             Push => commit.push(key, value.bytes()?),

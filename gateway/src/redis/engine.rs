@@ -16,6 +16,7 @@ mod recent;
 pub(crate) mod scripts;
 mod workspace;
 
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
@@ -86,6 +87,10 @@ pub(crate) struct Gateway {
     pub(crate) entry_cursors: Cache<(String, blake3::Hash, u64), Bytes, CURSORS_KEPT>,
     /// The addresses of all nodes that answer.
     pub(crate) addresses: Cached<Vec<(NodeId, ScopedDoors)>>,
+    /// The hosts that have asked for the slot map.
+    pub(crate) hosts_with_map: Cache<IpAddr, (), CURSORS_KEPT>,
+    /// The number of keys in each database, as last counted for `INFO`.
+    pub(crate) key_counts: Cached<Vec<(usize, u64)>>,
     pub(crate) members: peers::members::Members,
     pub(crate) partitions: Partitions,
     /// The ids of the buckets in `redis.buckets`.
@@ -116,6 +121,8 @@ impl Gateway {
             coalescing: Default::default(),
             recent: recent::Recent::new(!node.layout().version().marks_undecided()),
             cursors: Cache::new(),
+            hosts_with_map: Cache::new(),
+            key_counts: Cached::default(),
             entry_cursors: Cache::new(),
             addresses: Cached::default(),
             members: Default::default(),

@@ -269,9 +269,10 @@ fn computed(function: &Function) -> Option<Value<'static>> {
         Function::Log(LogChange::Push(_)) => {
             Some(Value { is_pushed: true, ..Value::new(bytes, Some(&WriteContext::Concurrent)) })
         }
-        Function::Increment(_) | Function::IncrementUntil(..) | Function::SetIfGreater(_) => {
-            Some(Value::new(bytes, Some(&WriteContext::Blind)))
-        }
+        Function::Increment(_)
+        | Function::IncrementUntil(..)
+        | Function::IncrementWithin(..)
+        | Function::SetIfGreater(_) => Some(Value::new(bytes, Some(&WriteContext::Blind))),
         Function::Expire(_) | Function::Log(_) => None,
         Function::Edit(commands) => Some(edited(commands)),
     }

@@ -378,6 +378,17 @@ pub enum Reason {
     /// A command below `linearizable` has to see all that came before, or is sent again and would be applied twice.
     #[error("below linearizable this command cannot be run, or not be sent again")]
     NeedsConsensus,
+    /// A trim of a log would remove entries that a consumer still needs. Only clients make this reason.
+    #[error(
+        "the consumer {consumer} has processed nothing from position {position} on; trim up to there, delete that key, \
+         or force the trim (--force, `force`, `force_trim`)"
+    )]
+    Unprocessed {
+        /// The key with the consumer's position.
+        consumer: String,
+        /// The first entry that the consumer needs.
+        position: u64,
+    },
 }
 
 /// The meanings of [`Reason::Unavailable`].
@@ -533,6 +544,7 @@ impl Reason {
             | Self::Excess(_)
             | Self::NoCollection
             | Self::NeedsConsensus
+            | Self::Unprocessed { .. }
             | Self::LimitOfZero => false,
         }
     }

@@ -20,9 +20,7 @@ pub const TOO_OLD: Reason = Reason::Refused { refusal: Refusal::Malformed };
 /// # Errors
 /// The version is too old for a change that removes from a list, or that is a function with an expiry.
 pub fn check_change(version: ProtocolVersion, change: &Change) -> Result<(), Reason> {
-    if !version.has_fences_and_expiring_functions()
-        && matches!(change.without_fence(), Change::Modify(it) if needs_21(it))
-    {
+    if matches!(change.without_fence(), Change::Modify(function) if !knows(version, function)) {
         return Err(TOO_OLD);
     }
     if let Change::Cas { expect, .. } = change.without_fence() {
@@ -44,8 +42,12 @@ fn check_expect(version: ProtocolVersion, expect: &Expect) -> Result<(), Reason>
     if matches!(expect, Expect::Unapplied { .. }) && !version.has_receipts() { Err(TOO_OLD) } else { Ok(()) }
 }
 
-fn needs_21(function: &Function) -> bool {
-    matches!(function, Function::IncrementUntil(..) | Function::AppendUntil(..))
+fn knows(version: ProtocolVersion, function: &Function) -> bool {
+    match function {
+        Function::IncrementUntil(..) | Function::AppendUntil(..) => version.has_fences_and_expiring_functions(),
+        Function::IncrementWithin(..) => version.has_receipts(),
+        _ => true,
+    }
 }
 
 /// Refuses a transaction that needs a later version.
@@ -57,9 +59,11 @@ pub fn check_transaction<'a>(
     keys: impl ExactSizeIterator<Item = &'a KeyName>,
     mut parts: impl Iterator<Item = &'a Part> + Clone,
 ) -> Result<(), Reason> {
-    let is_new = |update: &Update| matches!(update, Update::Fenced { .. }) || update.function().is_some_and(needs_21);
-    if !version.has_fences_and_expiring_functions() && parts.clone().filter_map(|part| part.update.as_ref()).any(is_new)
-    {
+    let is_new = |update: &Update| {
+        (matches!(update, Update::Fenced { .. }) && !version.has_fences_and_expiring_functions())
+            || update.function().is_some_and(|function| !knows(version, function))
+    };
+    if parts.clone().filter_map(|part| part.update.as_ref()).any(is_new) {
         return Err(TOO_OLD);
     }
     if !version.has_plain_values() && parts.clone().any(|part| matches!(part.update, Some(Update::Blind(_)))) {

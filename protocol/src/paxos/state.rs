@@ -132,6 +132,9 @@ pub enum Function {
     IncrementUntil(i64, Option<u64>),
     /// [`Append`](Self::Append) and [`Expire`](Self::Expire) in one step. Since version 21.
     AppendUntil(Bytes, Option<u64>),
+    /// [`Increment`](Self::Increment), which also makes the key expire at this time, unless it has an expiry. So a
+    /// counter counts within a fixed window. Since version 22.
+    IncrementWithin(i64, Option<u64>),
 }
 
 /// The change that a linearizable operation makes to a key.
@@ -623,6 +626,9 @@ impl PaxosState {
             Function::IncrementUntil(by, at_ms) => {
                 Ok(self.compute(&Function::Increment(*by), body)?.map(|sum| sum.expiring(*at_ms)))
             }
+            Function::IncrementWithin(by, at_ms) => {
+                self.compute(&Function::IncrementUntil(*by, body.expires_ms().or(*at_ms)), body)
+            }
             Function::AppendUntil(tail, at_ms) => {
                 Ok(self.compute(&Function::Append(tail.clone()), body)?.map(|whole| whole.expiring(*at_ms)))
             }
@@ -639,9 +645,12 @@ impl Function {
             Self::Append(tail) | Self::AppendUntil(tail, _) => (std::slice::from_ref(tail), &[]),
             Self::Log(LogChange::Push(entries)) => (entries, &[]),
             Self::Edit(commands) => (&[], commands),
-            Self::Increment(_) | Self::IncrementUntil(..) | Self::SetIfGreater(_) | Self::Expire(_) | Self::Log(_) => {
-                (&[], &[])
-            }
+            Self::Increment(_)
+            | Self::IncrementUntil(..)
+            | Self::IncrementWithin(..)
+            | Self::SetIfGreater(_)
+            | Self::Expire(_)
+            | Self::Log(_) => (&[], &[]),
         };
         values.iter().chain(commands.iter().flat_map(Command::values))
     }
@@ -652,6 +661,7 @@ impl Function {
     pub fn until(self, at_ms: Option<u64>) -> Option<Self> {
         Some(match self {
             Self::Increment(by) | Self::IncrementUntil(by, _) => Self::IncrementUntil(by, at_ms),
+            Self::IncrementWithin(by, _) => Self::IncrementWithin(by, at_ms),
             Self::Append(tail) | Self::AppendUntil(tail, _) => Self::AppendUntil(tail, at_ms),
             Self::Expire(_) => Self::Expire(at_ms),
             Self::Edit(mut commands) => {
@@ -667,7 +677,7 @@ impl Function {
     /// remembered for retries.
     fn result(&self, value: &Bytes) -> Bytes {
         let length_or_number = match self {
-            Self::Increment(_) | Self::IncrementUntil(..) | Self::SetIfGreater(_) => {
+            Self::Increment(_) | Self::IncrementUntil(..) | Self::IncrementWithin(..) | Self::SetIfGreater(_) => {
                 number(value).expect("a function of numbers leaves a number").to_string()
             }
             Self::Append(_) | Self::AppendUntil(..) => value.len().to_string(),

@@ -100,7 +100,7 @@ impl Spans {
                 Arc::clone(&self.round.get_or_insert_with(|| (ballot, parent.child("Paxos round", Kind::Internal))).1);
         }
         let span = parent.child(format!("{name} -> {to}"), Kind::Client);
-        span.record.lock().attributes = vec![("quorate.replica", "had not answered yet".into())];
+        span.describe(false, [("quorate.replica", "had not answered yet".into())]);
         self.open.drain(..self.open.len().saturating_sub(OPEN_MAX));
         self.open.push((to, Arc::clone(&span)));
         Some(Arc::downgrade(&span))
@@ -108,9 +108,7 @@ impl Spans {
 
     fn replied(&mut self, from: NodeId, trouble: Option<String>) {
         let Some((_, span)) = self.open.extract_if(.., |(to, _)| *to == from).next() else { return };
-        let mut record = span.record.lock();
-        record.has_failed = trouble.is_some();
-        record.attributes = vec![("quorate.replica", trouble.unwrap_or_else(|| "answered".into()))];
+        span.describe(trouble.is_some(), [("quorate.replica", trouble.unwrap_or_else(|| "answered".into()))]);
     }
 }
 

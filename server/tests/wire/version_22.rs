@@ -2,7 +2,7 @@
 
 use quorate_protocol::ids::Series;
 use quorate_protocol::membership::layout::LayoutChange;
-use quorate_protocol::paxos::Expect;
+use quorate_protocol::paxos::{Expect, Function};
 use quorate_protocol::quorum::announce::{Announcement, Offer, Recalled, StoredAttempts};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::transaction::votes::{Part, Update};
@@ -37,6 +37,7 @@ fn the_bytes_of_version_22_are_frozen() {
     line(lines, "recalled all", &reply);
     let expect = Some(Expect::Unapplied { op: op(), and: None });
     line(lines, "put with a receipt", &Part { expect, update: Some(Update::Blind(Body::Value(key()))) });
+    line(lines, "count within a window", &Function::IncrementWithin(-3, Some(7)));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-22.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");

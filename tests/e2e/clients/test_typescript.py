@@ -10,6 +10,7 @@ import requests
 
 from doubling import doubling_proxy
 from pages import ROOT
+from resp import PATIENCE
 from tarball import PAGES, RUNTIMES, installed_package, runtime
 
 
@@ -48,6 +49,11 @@ def test_each_option_is_applied_or_refused(cluster):
 
 def test_cancelled_calls_leave_nothing_behind_in_a_throwaway_cluster():
     subprocess.check_call(["node", installed_package() / "faults.js"])
+
+
+def test_a_program_that_does_not_close_its_cluster_ends():
+    code = 'import { Cluster } from "quorate/testing"; await (await Cluster.start({ args: ["--nodes", "1"] })).heal();'
+    subprocess.check_call(["node", "--input-type=module", "-e", code], cwd=installed_package(), timeout=PATIENCE)
 
 
 @pytest.mark.parametrize("name", RUNTIMES)

@@ -192,6 +192,19 @@ def test_a_gap_is_announced(nodes, name, bucket, gap):
     assert copy.drain() == {"new": b"2"} and copy.resets
 
 
+def test_plain_output_fails_at_a_gap_and_keeps_its_cursor(nodes, name, bucket):
+    follow = "feed", "--bucket", name, "--cursor", f"{name}.cursor", "--once"
+    bucket.put("old", "1")
+    assert "old\t1" in nodes.run(*follow)
+    nodes.run("bucket", "clear", name, "--yes")
+    bucket.put("new", "2")
+    for _ in range(2):
+        assert "would hide deletes" in nodes.run(*follow, code=1)
+    assert '"reset"' in nodes.run(*follow, "--output", "json")
+    bucket.put("newer", "3")
+    assert "newer\t3" in nodes.run(*follow)
+
+
 def test_an_async_consumer_waits_for_a_change(nodes, name, bucket):
     async def first_key():
         async with quorate.AsyncClient(seeds(nodes), timeout=PATIENCE, connect_timeout=PATIENCE) as kv:

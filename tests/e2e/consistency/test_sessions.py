@@ -37,9 +37,9 @@ def test_a_stale_node_does_not_show_a_session_the_past(cluster, call, request):
 
 
 def test_a_token_that_cannot_be_honoured_is_refused(cluster, call):
-    token = "new"
+    token, redis = "new", cluster.connect()
     for number in range(33):
-        token = call("PUT", "v", suffix=number, session=token).headers["Quorate-Session"]
+        token = redis("QUORATE", "PUT", f"token {number}", "v", "SESSION", token)[1]
     assert "more than 32 keys" in call("PUT", "v", session=token).json()["detail"]
     for wrong in "", "old", "s1.", token[:51]:
         assert "no session token" in call("PUT", "v", session=wrong).json()["detail"]

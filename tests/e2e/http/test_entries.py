@@ -145,3 +145,29 @@ def test_the_numbers_of_a_command_keep_their_digits(cluster):
     exact += [repr(1e9 + 1e9 / it) for it in range(1, 900)]
     command(f'["RPUSH", "digits", {",".join(exact)}, 1.50, 1e3]')
     assert command('["LRANGE", "digits", 0, -1]') == [*exact, "1.5", "1000.0"]
+
+
+@pytest.mark.parametrize("change", ["LPOP 3", "LPUSH new new new", "RPOP 1", "RPUSH new"])
+@pytest.mark.parametrize("padding", [0, 70_000])
+def test_a_cursor_keeps_its_place_in_a_list_that_changes_at_one_end(cluster, change, padding):
+    redis, key, (command, *words) = cluster.connect(), f"jobs {change} {padding}", change.split()
+    jobs, seen = [f"job{number}" + "." * padding for number in range(40)], []
+    assert all(redis("RPUSH", key, job) for job in jobs)
+    for entries in pages(cluster, key, 10):
+        seen += [entry["value"] for entry in entries if entry["value"] != "new"]
+        redis(command, key, *words)
+    assert seen == jobs[: len(seen)] and len(seen) >= (37 if command == "RPOP" else 40)
+
+
+@pytest.mark.parametrize(
+    ("values", "changes"),
+    [(range(20), ["LPOP 3", "RPUSH a b c"]), (range(20), ["LPOP 15"]), ([7] * 20, ["LPOP 1"]), (range(20), ["DEL"])],
+)
+def test_a_cursor_that_has_lost_its_place_is_refused(cluster, values, changes):
+    redis, key = cluster.connect(), f"lost {changes}"
+    redis("RPUSH", key, *values)
+    cursor = page(cluster, key, limit=10).json()["next"]
+    for command, *words in map(str.split, changes):
+        redis(command, key, *words)
+    refused = page(cluster, key, cursor=cursor)
+    assert refused.status_code == 409 and "lost its place" in refused.text

@@ -28,7 +28,7 @@ OPTIONS = {
 WRITE = "level session deadline idempotency fence"
 # A request, its body, and the options that it takes. A GET is safe to repeat, so it takes any idempotency key.
 ROUTES = [
-    ("GET kv/default/a", None, "level session deadline idempotency"),
+    ("GET kv/default/a", None, "level session deadline idempotency if-match if-none-match"),
     ("PUT kv/default/a", 1, f"{WRITE} context if-match if-none-match ttl"),
     ("DELETE kv/default/a", None, f"{WRITE} context if-match if-none-match"),
     ("GET kv/default", None, "level deadline idempotency"),

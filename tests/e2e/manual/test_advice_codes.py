@@ -35,6 +35,7 @@ HTTP = {
     "HTTP 401": {"user": None},
     "HTTP 405": {"method": "PATCH"},
     "HTTP 412": {"headers": {"If-None-Match": "*"}},
+    "HTTP 415": {"headers": {"Content-Encoding": "gzip"}},
     "HTTP 413": {"data": None, "headers": {"Content-Length": str(2**20 + 1)}},
 }
 
@@ -100,7 +101,7 @@ def test_a_user_gets_the_right_and_waits_for_its_quota(shop):
 
 def test_a_bucket_is_made_and_its_siblings_are_merged(shop):
     redis, path = shop.redis("root").resp3(), "/v1/kv/later/k"
-    assert redis("SELECT", 1) == "OK" and redis("CLUSTER", "SLOTS").startswith("-CLUSTERDOWN")
+    assert redis("SELECT", 1) == "OK" and "later" in redis("GET", "k")
     shop.do("bucket create later --siblings-max 2 --show-newest false")
     stale = {"Quorate-Context": shop.http("PUT", path, "root", data="0").headers["Quorate-Context"]}
     answers = [status(shop.http("PUT", path, "root", data=value, headers=stale)) for value in "123"]

@@ -20,6 +20,7 @@ UNDO = "tests/e2e/storage/test_undo_faults.py"
 INPUTS, GUARDS = "tests/e2e/storage/test_backup_inputs.py", "tests/e2e/storage/test_backup_guards.py"
 ADMIN, CLIENT_API = "tests/processes/admin.rs", "tests/processes/client_api"
 OTHER_CONTENT = "tests/e2e/consistency/test_idempotency.py::test_the_same_text_with_other_content_is_refused"
+PUBLIC = "tests/e2e/storage/test_backup_public_key.py::test_a_public_key_makes_backups_that_only_the_secret_key_reads"
 USER_LIST = "tests/e2e/security/test_user_list.py"
 # Rows that another test provokes and cures.
 ELSEWHERE = {
@@ -30,6 +31,11 @@ ELSEWHERE = {
         f"{USER_LIST}::test_a_withdrawal_fails_while_a_member_has_not_confirmed_it"
     ),
     "is encrypted with another key": REFUSED,
+    "give a new public key a new place": PUBLIC,
+    "a public key only makes backups": PUBLIC,
+    "has processed nothing from position": (
+        "tests/e2e/clients/test_python_hosts.py::test_only_a_forced_trim_passes_a_consumer"
+    ),
     "no backup is from": REFUSED,
     "a key is a line that begins with": f"{INPUTS}::test_a_line_that_is_no_usable_key_is_named",
     "a secret key stands where": f"{INPUTS}::test_a_key_in_place_of_its_file_is_never_printed",

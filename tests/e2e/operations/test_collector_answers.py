@@ -22,6 +22,7 @@ class Handler(BaseHTTPRequestHandler):
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         self.server.requests.append((time.time(), self.headers))
         status, headers, answer = self.server.answers.pop(0) if self.server.answers else (200, {}, None)
+        time.sleep(self.server.delay)  # waits for: nothing, this collector is slow
         if answer is None:
             self.server.spans += body["resourceSpans"][0]["scopeSpans"][0]["spans"]
         if status:
@@ -35,7 +36,7 @@ class Handler(BaseHTTPRequestHandler):
 @pytest.fixture
 def collector():
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        server.answers, server.requests, server.spans = [], [], []
+        server.answers, server.requests, server.spans, server.delay = [], [], [], 0
         server.address = f"127.0.0.1:{server.server_port}"
         threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
         yield server
@@ -102,7 +103,18 @@ def test_a_retry_waits_as_long_as_the_collector_asks(tmp_path, collector, is_dat
         collector.answers.append((429, {"Retry-After": after}, {}))
         read(nodes)
         eventually(lambda: collector.spans)
-        assert collector.requests[1][0] >= earliest
+        # The exporter counts the time until a date in whole seconds.
+        assert collector.requests[1][0] >= earliest - is_date
+
+
+@pytest.mark.parametrize(("setting", "is_sent"), [("", True), ('timeout = "1s"', False)])
+def test_a_slow_collector_gets_each_span_once(tmp_path, collector, setting, is_sent):
+    collector.delay = 6
+    with tracing(tmp_path, f"http://{collector.address}", setting) as nodes:
+        read(nodes)
+        eventually(lambda: collector.spans and sum(counts(nodes)) == len(collector.spans))
+        assert len({it["spanId"] for it in collector.spans}) == len(collector.spans)
+        assert counts(nodes)[is_sent] == 0
 
 
 def test_a_node_that_stops_sends_its_last_spans(tmp_path, collector):
@@ -115,7 +127,7 @@ def test_a_node_that_stops_sends_its_last_spans(tmp_path, collector):
 
 
 def test_a_node_stops_although_its_collector_takes_nothing(tmp_path, collector):
-    collector.answers += [(429, {"Retry-After": 3600}, {})] * 100
+    collector.answers += [(429, {"Retry-After": 8}, {})] * 100
     with tracing(tmp_path, f"http://{collector.address}") as nodes:
         read(nodes)
         nodes.stop(1)

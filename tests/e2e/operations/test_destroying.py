@@ -20,11 +20,12 @@ def test_a_dry_run_names_the_loss_and_changes_nothing(tmp_path):
             ("region add eu n1 --yes", "move"),
             ("user remove kim", "kim"),
             ("user revoke kim", "tokens"),
-            ("log trim orders --before 2", "positions 0 to 1\nwarning: orders/consumer/billing"),
-            ("log trim orders --before 9", "all entries"),
+            ("log trim orders --before 2 --force", "positions 0 to 1"),
+            ("log trim orders --before 9 --force", "all entries"),
         ]:
             assert loss in shop.json(*line.split(), "--dry-run")["plan"], line
         assert [shop.json(what, "list") for what in ("node", "bucket", "user")] == before
+        assert "orders/consumer/billing" in shop.run("log", "trim", "orders", "--before", "2", code=2)
         assert shop.do("log read orders --output raw") == "a\nb\nc\n"
         shop.start(3)
         assert "drops copies" in shop.do("bucket set carts --replicas 2")

@@ -56,10 +56,10 @@ def test_the_default_level_follows_the_region_of_the_client(shop):
     shop.run("bucket", "remove", "carts", "--yes")
 
 
-@pytest.mark.parametrize(("node", "port", "masters"), [(1, 6379, [1, 2]), (3, 6379, [3]), (2, 6381, [1, 2])])
-def test_the_slot_map_stays_in_the_region_and_at_the_level(shop, node, port, masters):
-    expected = {(shop.host(it), port) for it in masters}
-    eventually(lambda: {tuple(it[2][:2]) for it in redis(shop, node, port, "CLUSTER", "SLOTS")} == expected)
+@pytest.mark.parametrize(("node", "port", "listed"), [(1, 6379, [1, 2]), (3, 6379, [3, 1, 2, 4]), (2, 6381, [2, 1])])
+def test_the_slot_map_stays_at_the_level_and_in_a_region_with_another_node(shop, node, port, listed):
+    expected = [[shop.host(it), port] for it in listed]
+    eventually(lambda: [it[:2] for it in redis(shop, node, port, "CLUSTER", "SLOTS")[0][2:]] == expected)
 
 
 def test_a_region_that_is_cut_off_serves_its_default_level_and_healing_keeps_its_distance(shop):

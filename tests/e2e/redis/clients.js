@@ -29,7 +29,7 @@ async function ioredis(client) {
   await strings(client);
   equal(await client.multi().set(key("t"), 1).incr(key("t")).exec(), [[null, "OK"], [null, 2]]);
   if (client.isCluster) {
-    equal(client.nodes("master").length, 3);
+    equal([client.nodes("master").length, client.nodes("slave").length], [1, 2]);
   } else {
     await scans(client.scanStream({ match: key("many*") }));
     await client.watch(key("t"));
@@ -44,7 +44,7 @@ async function nodeRedis(client) {
   await strings(client);
   equal(await client.multi().set(key("t"), 1).incr(key("t")).exec(), ["OK", 2]);
   if (client.masters) {
-    equal(client.masters.length, 3);
+    equal(client.masters.length, 1);
   } else {
     await scans(client.scanIterator({ MATCH: key("many*") }));
     await client.watch(key("t"));

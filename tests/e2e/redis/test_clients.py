@@ -28,12 +28,13 @@ def test_redis_cli_works(cluster, mode):
     assert run("redis-cli", mode, "-p", cluster.port(node=3), "--scan", "--pattern", f"{key}*") == f"{key}\n"
 
 
-def test_redis_cli_finds_the_cluster_in_order(cluster):
-    said = run("redis-cli", "--cluster", "check", f"{HOST}:{cluster.port()}")
-    assert "in 3 masters" in said and "All nodes agree" in said and "All 16384 slots covered" in said
+def test_redis_cli_counts_each_key_of_the_cluster_once(cluster):
+    assert run("redis-cli", "-p", cluster.port(), "set", "counted", 1) == "OK\n"
+    said = run("redis-cli", "--cluster", "info", f"{HOST}:{cluster.port()}")
+    assert f"{cluster.connect()('DBSIZE')} keys in 1 masters" in said and "16384 slots" in said
 
 
-@pytest.mark.parametrize("options", [[], ["-P", 16], ["--cluster"]], ids=["alone", "pipelined", "cluster"])
+@pytest.mark.parametrize("options", [[], ["-P", 16]], ids=["alone", "pipelined"])
 def test_redis_benchmark_works(cluster, options):
     said = run("redis-benchmark", "-p", cluster.port(), "-t", "ping,set,get,incr,mset", "-n", 480, "-c", 6, *options)
     assert said.count("requests per second") == 6 and "WARNING" not in said and "rror" not in said
@@ -67,10 +68,27 @@ def test_redis_py_works(cluster, kind, protocol):
 @pytest.mark.parametrize("door", ["redis", "redis_one", "redis_linearizable"])
 def test_a_cluster_client_stays_at_the_level_of_its_listener(cluster, door):
     with redis.RedisCluster(HOST, cluster.port(door)) as client:
-        assert {node.port for node in client.get_primaries()} == {cluster.port(door, node) for node in (1, 2, 3)}
-        assert len(client.cluster_shards()) == len(client.cluster_nodes()) == 3
+        assert {node.port for node in client.get_nodes()} == {cluster.port(door, node) for node in (1, 2, 3)}
+        assert [node.port for node in client.get_primaries()] == [cluster.port(door)]
+        assert (len(client.cluster_shards()), len(client.cluster_nodes())) == (1, 3)
         for key in ["a", "{a}b", "{}a", "a{b}{c}", "{{a}}", "}a{", b"\xff"]:
             assert client.cluster_keyslot(key) == client.keyslot(key)
+
+
+def test_a_cluster_client_counts_and_lists_each_key_once(cluster):
+    plain = redis.Redis(HOST, cluster.port(node=3))
+    with redis.RedisCluster(HOST, cluster.port(node=2)) as client:
+        assert all(client.set(f"counted:{number}", "x") for number in range(30))
+        assert client.dbsize(target_nodes=client.PRIMARIES) == plain.dbsize()
+        assert len(client.keys("counted:*", target_nodes=client.PRIMARIES)) == 30
+        assert len(list(client.scan_iter("counted:*"))) == 30
+
+
+def test_info_tells_the_keys_of_each_database(cluster):
+    with redis.Redis(HOST, cluster.port(), db=5) as client:
+        client.mset({"a": 1, "b": 2})
+        eventually(lambda: client.info("keyspace").get("db5", {}).get("keys") == 2)
+        assert client.info()["db5"]["keys"] == 2 and "db6" not in client.info()
 
 
 def by_incr(client, key):

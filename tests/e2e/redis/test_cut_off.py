@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 import redis
 
-from conftest import eventually
+from conftest import eventually, own_network
 from nodes import Nodes
+from resp import Connection
 
 KEYS = range(60)
 
@@ -48,16 +49,26 @@ def n1_cut_off(cluster):
 
 @pytest.mark.parametrize("name", ["ioredis", "node-redis", "redis-py"])
 def test_no_command_of_a_cluster_client_fails_or_counts_twice(cluster, name):
-    eventually(lambda: len(masters(cluster.connect(node=2))) == 3)
-    with counter(name, cluster.port(node=2)) as count:
+    eventually(lambda: len(cluster.connect()("CLUSTER", "SLOTS")[0][2:]) == 3)
+    with counter(name, cluster.port()) as count:
         assert set(count(name)) == {1}
         with n1_cut_off(cluster), counter(name, cluster.port(node=1)) as count_anew:
             assert set(count(name)) == {2}
             assert set(count_anew(name)) == {3}
 
 
+@pytest.mark.parametrize("name", ["ioredis", "redis-py"])
+def test_a_cluster_client_turns_to_another_node_when_its_master_is_killed(cluster, name):
+    eventually(lambda: len(cluster.connect(node=2)("CLUSTER", "SLOTS")[0][2:]) == 3)
+    with counter(name, cluster.port(node=2)) as count:
+        assert set(count(f"{name} killed")) == {1}
+        with cluster.fault("kill n2", undo="restart n2"):
+            assert set(count(f"{name} killed")) == {2}
+
+
 def test_only_cluster_clients_are_sent_away_and_only_with_what_was_not_begun(cluster):
-    plain, routing, watching, one = *(cluster.connect() for _ in range(3)), cluster.connect("redis_one")
+    routing, watching, one = cluster.connect(), cluster.connect(), cluster.connect("redis_one")
+    plain = Connection(cluster.port(), source=own_network() + "1")
     assert masters(routing) and masters(watching) and watching("WATCH", "a") == "OK"
     with n1_cut_off(cluster):
         answers = [plain("GET", f"plain:{key}") for key in range(12)] + [watching("GET", "a")]

@@ -190,6 +190,41 @@ def test_a_cluster_is_mirrored_whole_or_shard_by_shard(shop, source, tmp_path):
             assert sorted(shop.redis()("KEYS", "*")) == keys
 
 
+def test_a_cluster_that_moves_slots_is_not_taken_for_copied(shop, source, tmp_path):
+    def shard(host):
+        options = f"--cluster-enabled yes --cluster-config-file {host}.conf --cluster-announce-ip {host}"
+        return server(host, tmp_path, options)
+
+    with shard(shop.host(7)) as one, shard(shop.host(8)) as two:
+        run(one, f"CLUSTER ADDSLOTSRANGE 0 16383; CLUSTER MEET {two.host} 6379")
+        eventually(lambda: all("cluster_state:ok" in it("CLUSTER", "INFO") for it in (one, two)))
+        eventually(lambda: "handshake" not in one("CLUSTER", "NODES") + two("CLUSTER", "NODES"))
+        old, new = one("CLUSTER", "MYID"), two("CLUSTER", "MYID")
+        run(one, "MSET {b}1 v {b}2 v"), run(two, f"CLUSTER SETSLOT 3300 IMPORTING {old}")
+        assert "is moving a slot" in shop.run("import", one.url, "--shards=all", code=2)
+        run(two, "CLUSTER SETSLOT 3300 STABLE")
+
+        def move(line):
+            if line.startswith("SCAN") and one("DBSIZE"):
+                run(two, f"CLUSTER SETSLOT 3300 IMPORTING {old}"), run(one, f"CLUSTER SETSLOT 3300 MIGRATING {new}")
+                one("MIGRATE", two.host, 6379, "", 0, 60_000, "KEYS", "{b}1", "{b}2")
+                run(two, f"CLUSTER SETSLOT 3300 NODE {new}"), run(one, f"CLUSTER SETSLOT 3300 NODE {new}")
+
+        with proxy(one, move) as url:
+            assert "has moved slots" in shop.run("import", url, "--shards=this", code=1)
+
+
+def test_the_other_shards_are_reached_by_their_host_names_and_asked_for_their_databases(shop, source, tmp_path):
+    def bulk(text):
+        return f"${len(text)}\r\n{text}\r\n".encode()
+
+    with server(shop.host(8), tmp_path, "") as other:
+        other("SELECT", 3), other("SET", "queue", 1)
+        nodes = f"a x:1@2 myself,master - 0 0 1 connected 0\nb :6379@2,{other.host} master - 0 0 2 connected 1\n"
+        with proxy(source, {"INFO": bulk("cluster_enabled:1"), "CLUSTER NODES": bulk(nodes)}.get) as url:
+            assert "database 3 with 1 key" in shop.run("import", url, "--shards=all", code=1)
+
+
 @pytest.mark.parametrize(("own", "version"), [("ca", "1.3"), ("old", "1.3"), ("old", "1.2")])
 def test_certificates_that_only_openssl_accepts_can_be_pinned(shop, source, tmp_path, monkeypatch, own, version):
     script = """

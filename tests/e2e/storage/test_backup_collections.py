@@ -98,7 +98,7 @@ def test_a_dump_is_loaded_and_resumed_without_doubling_a_list(old, new):
     assert redis("LLEN", "list") == 5
     new.refuses("load -", "the piece before this one is missing", stdin=lines[0] + lines[2])
     new.refuses("load -", "a piece is a collection", stdin='{"key":"a","piece":{"offset":0,"total":1},"value":"1"}')
-    assert "the rest of this collection is missing" in new.do("load - --dry-run", stdin=lines[0])
+    new.refuses("load - --dry-run", "the rest of this collection is missing", stdin=lines[0])
 
 
 def test_a_plain_sibling_stays_beside_a_large_collection(new):

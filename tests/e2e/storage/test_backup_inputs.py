@@ -23,7 +23,7 @@ def shop(tmp_path_factory):
 
 @pytest.fixture
 def key(shop):
-    return (shop.home / "backup.key").read_text().strip()
+    return (shop.home / "backup.key").read_text().splitlines()[0]
 
 
 @pytest.fixture

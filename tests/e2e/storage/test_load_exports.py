@@ -129,6 +129,21 @@ def test_every_form_of_dynamodb_becomes_plain_json(load):
     assert stored(load({"Item": {"S": "a"}}, "--key-column", "Item")) == {b"a": b'{"Item":"a"}'}
 
 
+def test_a_form_that_is_not_read_is_named_with_a_way_that_works(load):
+    by_key = ["--key-column", "pk,sk"]
+    requests = {"shop": [{"PutRequest": {"Item": item}} for item in ITEMS]}
+    assert "jq '.[][].PutRequest'" in refusal(load(requests, *by_key))
+    assert "jq '.Responses[][]'" in refusal(load({"Responses": {"shop": ITEMS}, "UnprocessedKeys": {}}, *by_key))
+    piped = {"pk": {"s": "a"}, "sk": {"n": "1"}, "old": {"bOOL": False}, "none": {"nULLValue": True}}
+    assert "Data Pipeline; write --from dynamodb" in refusal(load(piped, *by_key))
+    assert stored(load(piped, *by_key, "--from", "dynamodb")) == {b"a:1": b'{"pk":"a","sk":1,"old":false,"none":null}'}
+    key = {"db": 0, "key": "tags", "ttl": 60, "type": "set", "value": ["a"]}
+    for dump in key, [key], {"tags": {"type": "set", "value": ["a"]}}:
+        for options in [], ["--key-column", "key"]:
+            assert "quorate import" in refusal(load(dump, *options))
+    assert json.loads(stored(load(key, "--key-column", "key", "--from", "plain"))[b"tags"]) == key
+
+
 def test_base64_is_never_decoded_or_stored_on_a_guess(load):
     records = [{"key": "port", "value": "ODA4MA=="}]
     assert "--from consul" in refusal(load(records))

@@ -14,10 +14,12 @@ def encode(*words):
 class Connection:
     """To a port on loopback, to a host and a port, or to the path of a socket. `tls` is an SSLContext."""
 
-    def __init__(self, address, tls=None):
+    def __init__(self, address, tls=None, source=None):
         address = ("127.0.0.1", address) if isinstance(address, int) else address
         self.socket = socket.socket(socket.AF_INET if isinstance(address, tuple) else socket.AF_UNIX)
         self.socket.settimeout(PATIENCE)
+        if source:
+            self.socket.bind((source, 0))
         self.socket.connect(address if isinstance(address, tuple) else str(address))
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_hostname=address[0])

@@ -42,7 +42,7 @@ async fn configurations_and_histories_are_read_however_they_were_saved() {
     for bytes in [OPERATION, TRANSACTION].iter().flat_map(|line| spellings(&format!("\n{line}\n\n"))) {
         finish(quorate(&["check", "/dev/stdin"]), &bytes).await.exits(0);
     }
-    for (line, cause) in [("secret\u{a0}= \"hush\"", "no-break space"), ("secret = “hush”", "typographic quote")] {
+    for (line, cause) in [("secret\u{a0}= \"hush\"", "U+00A0"), ("secret = “hush”", "U+201C")] {
         let ran = finish(quorate(&CHECK_CONFIGURATION), line.as_bytes()).await.exits(2).says(cause);
         assert!(!ran.stderr.contains("hush"), "{ran}");
     }
@@ -78,7 +78,9 @@ async fn a_load_says_what_it_does_and_a_record_is_printed_as_one_line() {
     assert_eq!(cluster.cli(&["scan", "--output", "raw"]).await.text(), "a\\nb\tc\td\r\n");
     assert_eq!(cluster.cli(&["keys"]).await.text(), "a\\nb\n");
     assert_eq!(cluster.cli(&["snapshot", "a\nb"]).await.text().lines().count(), 2);
-    let repeating = cluster.cli_with(&["load", "-", "--format", "csv"], b"country,id\nNO,1\nNO,2\n").await.exits(0);
+    let (load, table) = (["load", "-", "--format", "csv", "--keep-last"], b"code,id\nNO,1\nNO,2\n");
+    cluster.cli_with(&load[..4], table).await.exits(2).says("--keep-last");
+    let repeating = cluster.cli_with(&load, table).await.exits(0);
     assert!(repeating.text().ends_with("only 1 key\n"), "{repeating}");
     cluster.cli(&["put", "json", r#""a\"b""#]).await.exits(0);
     assert_eq!(cluster.cli(&["mget", "json"]).await.text(), "json\t\"a\\\"b\"\n");
@@ -96,18 +98,18 @@ async fn input_beyond_a_limit_gets_a_short_refusal() {
         ("truncate -s 3G a.csv; q load a.csv", "limit of 8 MiB"),
         ("q load - < /dev/zero", "limit of 256 MiB"),
         ("seq -s, 100000 | q load - --format csv", "limit of 16384 columns"),
-        (r#"(echo '{"siblings":['; yes '{},' | head -99999) | tr -d '\n' | q load -"#, "limit of 1024 siblings"),
-        ("q check /dev/zero", "limit of 4 MiB"),
-        (&format!("yes '{OPERATION}' | q check /dev/stdin --size-max 1MiB"), "limit of 1 MiB"),
+        (r#"(echo '{"siblings":['; yes '{},' | head -99999) | tr -d '\n' | q load -"#, "a list of at most 1024"),
+        ("q check /dev/zero", "limit of 4.0 MiB"),
+        (&format!("yes '{OPERATION}' | q check /dev/stdin --size-max 1MiB"), "limit of 1.0 MiB"),
         (&format!("yes '{TRANSACTION}{:9999}' | q check /dev/stdin", ""), "--size-max"),
         (&format!("yes '{reads}' | q check /dev/stdin --size-max 1MiB"), "limit of 32768 reads and writes"),
         (&format!("echo '{nested}' | {configuration}"), "unknown key a"),
-        ("q config check --config /dev/zero", "limit of 64 KiB"),
+        ("q config check --config /dev/zero", "limit of 1 MiB"),
         (&format!("yes '# comment' | {configuration}"), "limit of 1 MiB"),
         (&format!("(echo a=; yes [ | head -50000) | tr -d '\\n' | {configuration}"), "not valid TOML"),
         (&format!("seq -f 'a%g = 1' 500 | {configuration}"), "more errors are not shown"),
-        ("q get a --session /dev/zero", "limit of 1 MiB"),
-        ("q get a --authority /dev/zero", "limit of 64 KiB"),
+        ("q get a --session /dev/zero", "limit of 128 MiB"),
+        ("q get a --authority /dev/zero", "limit of 16 MiB"),
         ("seq -f 'put k%g 1' 100000 | q txn", "1 to 1024 keys"),
         ("yes 'push log 1' | head -150000 | q txn", "entries"),
         ("q snapshot $(seq 50000)", "1 to 1024 keys"),

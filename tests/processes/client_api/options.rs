@@ -267,3 +267,24 @@ async fn scans_and_transactions_keep_the_promise_of_a_session() -> Tested {
     assert_eq!(near.keys().prefix("b").stream().try_collect::<BTreeSet<_>>().await?, [Bytes::from("bb")].into());
     Ok(())
 }
+
+/// Each count renewed the expiry, so a steady user's counter never began anew.
+#[tokio::test]
+async fn a_count_with_a_time_to_live_keeps_the_expiry_of_the_first_count() -> Result<(), Box<dyn std::error::Error>> {
+    let cluster = TestCluster::start(spec(1)).await;
+    let kv = cluster.client().await;
+    let expiry = async |key| {
+        let read = kv.get(key).at_level(Level::Linearizable).await.expect("the node serves");
+        read.siblings()[0].body().expires_ms().expect("it expires")
+    };
+    kv.incr("a", 1).ttl(HOUR).await?;
+    let first = expiry("a").await;
+    kv.incr("a", 1).ttl(2 * HOUR).await?;
+    kv.incr("a", 1).ttl(2 * HOUR).idempotency_key("third").await?;
+    assert_eq!(kv.commit().incr_for("a", 1, 2 * HOUR).incr_for("b", 1, HOUR).await?.number("a"), Some(4));
+    assert_eq!(expiry("a").await, first);
+    assert!(expiry("b").await >= first);
+    kv.commit().incr_for("a", 1, HOUR).expire("a", 2 * HOUR).await?;
+    assert!(expiry("a").await > first + 1_000_000, "`expire` sets the expiry anew");
+    Ok(())
+}

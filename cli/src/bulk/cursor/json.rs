@@ -1,224 +1,176 @@
-//! Streaming JSON: the cursor finds objects by their brackets and quotes, and holds one object at a time.
+//! Streaming JSON: the cursor steps through the arrays and pages around the objects, and holds one object at a time.
 //!
-//! Line ends mean nothing here, so an array of any size may stand on one line.
+//! Line ends mean nothing here, so an array of any size may stand on one line. A visitor of `serde_json` could read
+//! such an array too, but could not be resumed in its middle.
 
-use std::io::{self, BufRead};
+use std::io::{self, BufRead, Read};
 
-use quorate_text::BOM;
+use serde::de::IgnoredAny;
 
-use super::{Cursor, LINE_BYTES_MAX, LineError, ROW_BYTES_MAX};
+use super::{Cursor, LINE_BYTES_MAX, LineError};
 use crate::bulk::jsonl::{JsonlError, Mistake};
-use crate::bulk::objects::{Fields, Frame, ObjectError};
+use crate::bulk::objects::{Frame, ObjectError};
+use crate::input::BOM;
 
-/// An error quotes at most this many bytes of the text between two objects.
-const GAP_BYTES_MAX: usize = 12;
-
-/// An object without the elements of its arrays, which may be too large to hold.
-#[derive(Debug, Default)]
-pub(in crate::bulk) struct Outline {
-    /// The object as JSON. An array is `[{}]` if it begins with an object, else `[]` or `[0]`.
-    pub(in crate::bulk) text: String,
-    /// The byte at which each array begins: in `text`, and in the file.
-    pub(in crate::bulk) arrays: Vec<(usize, u64)>,
-}
-
-/// Follows the brackets and quotes of an object or array whose opening bracket has been read.
-struct Nesting {
-    depth: usize,
-    is_quoted: bool,
-    is_escaped: bool,
-    /// Whether to stop behind the opening bracket of an array that is a field of the object.
-    stops_at_array: bool,
-}
-
-impl Nesting {
-    fn new(stops_at_array: bool) -> Self {
-        Self { depth: 1, is_quoted: false, is_escaped: false, stops_at_array }
-    }
-
-    /// Returns the number of bytes up to and including the bracket at which to stop, or `None` if that bracket has not
-    /// come yet.
-    fn end_in(&mut self, bytes: &[u8]) -> Option<usize> {
-        let mut at = 0;
-        while let Some(&byte) = bytes.get(at) {
-            if self.is_escaped {
-                self.is_escaped = false;
-            } else if self.is_quoted {
-                at += memchr::memchr2(b'"', b'\\', &bytes[at..])?;
-                self.is_escaped = bytes[at] == b'\\';
-                self.is_quoted = self.is_escaped;
-            } else {
-                match byte {
-                    b'"' => self.is_quoted = true,
-                    b'[' if self.stops_at_array && self.depth == 1 => return Some(at + 1),
-                    b'}' | b']' if self.depth == 1 => return Some(at + 1),
-                    b'{' | b'[' => self.depth += 1,
-                    b'}' | b']' => self.depth -= 1,
-                    _ => {}
-                }
-            }
-            at += 1;
-        }
-        None
-    }
-}
+/// How many bytes are read at first, in the hope that they hold a whole value.
+const WINDOW_BYTES: usize = 512;
 
 impl Cursor {
-    /// The next JSON object, of which only the brackets and quotes are checked.
-    pub(in crate::bulk) fn object(&mut self, frame: Frame, bytes_max: usize) -> Result<Option<&str>, LineError> {
-        self.has_ended = self.has_ended || !self.open_object(frame)?;
-        if self.has_ended {
-            return Ok(None);
-        }
-        self.line.splice(.., *b"{");
-        self.read_nested(Nesting::new(false), Some(bytes_max))?;
-        self.text().map(Some)
-    }
-
-    /// The outline of the next object, which stands in no array.
-    pub(in crate::bulk) fn outline(&mut self) -> Result<Option<Outline>, LineError> {
-        if !self.open_object(Frame::None)? {
-            return Ok(None);
-        }
-        let mut arrays = Vec::new();
-        self.line.splice(.., *b"{");
-        while self.open_array(LINE_BYTES_MAX)? {
-            arrays.push((self.line.len() - 1, self.next - 1));
-            let rest: &[u8] = match self.peek()? {
-                Some(b'{') => b"{}]",
-                Some(b']') => b"]",
-                _ => b"0]",
-            };
-            self.line.extend_from_slice(rest);
-            self.read_nested(Nesting::new(false), None)?;
-        }
-        Ok(Some(Outline { text: self.text()?.to_owned(), arrays }))
-    }
-
-    /// Moves behind the opening brace of the next object, if there is one.
-    fn open_object(&mut self, frame: Frame) -> Result<bool, LineError> {
-        let (mut gap, mut length, is_listed) = ([0; GAP_BYTES_MAX], 0, frame != Frame::None);
-        let mut is_between_pages = false;
+    /// The next JSON object.
+    pub(in crate::bulk) fn object(&mut self, frame: &Frame, bytes_max: usize) -> Result<Option<&str>, LineError> {
         loop {
-            let (byte, at) = (self.peek()?, self.next);
-            self.advance(usize::from(byte.is_some()));
-            let seen = gap[..length].strip_prefix(BOM.as_bytes()).unwrap_or(&gap[..length]);
-            match (seen, byte, frame) {
-                (b"" | b"[", Some(b']'), Frame::Field) => return Ok(false),
-                (b"", Some(b'{'), Frame::Pages(field)) => {
-                    self.begun = at;
-                    is_between_pages = !self.open_page(field)?;
-                    (gap[0], length) = (b'[', usize::from(!is_between_pages));
-                    continue;
-                }
-                (b"" | b"[", Some(b']'), Frame::Pages(_)) => {
-                    self.begun = at;
-                    self.close_page()?;
-                    (is_between_pages, length) = (true, 0);
-                    continue;
-                }
-                (b"", None, Frame::Pages(_)) if is_between_pages => return Ok(false),
-                // Arrays may follow each other, and some may be empty.
-                (b"]" | b"[]", Some(b'['), Frame::Array) => {
-                    (gap[0], length) = (b'[', 1);
-                    continue;
-                }
-                (b"", None | Some(b'{'), Frame::None) | (b"]" | b"[]", None, Frame::Array) => {}
-                (b"[" | b",", Some(b'{'), _) if is_listed => {}
-                (b"" | b"[" | b",", None, _) if is_listed => return Err(ObjectError::Unfinished.into()),
-                (b"" | b"[" | b"," | b"]", Some(b'/' | b'#'), _) => {
-                    self.begun = at;
-                    return Err(JsonlError::Mistake(Mistake::Comment).into());
-                }
-                (b",", Some(b']'), _) if is_listed => return Err(JsonlError::Mistake(Mistake::Comma).into()),
-                (_, Some(byte), _) if length < GAP_BYTES_MAX => {
-                    self.begun = if length == 0 { at } else { self.begun };
-                    (gap[length], length) = (byte, length + 1);
-                    continue;
-                }
-                _ => return Err(ObjectError::NoObject(String::from_utf8_lossy(seen).into_owned()).into()),
+            if self.is_in_array && self.step(b',')? {
+                break;
             }
-            self.begun = at;
-            return Ok(byte.is_some());
+            if std::mem::take(&mut self.is_in_array) {
+                self.require(b']')?;
+                if let Frame::Pages(field) = frame {
+                    self.find_array(b',', field)?;
+                }
+            }
+            if !self.is_in_array {
+                match frame {
+                    _ if self.peek()?.is_none() => return Ok(None),
+                    Frame::None => break,
+                    Frame::Array => self.require(b'[').map(|()| self.is_in_array = true)?,
+                    Frame::Pages(field) => self.find_array(b'{', field)?,
+                }
+            }
+            if self.is_in_array && self.peek()? != Some(b']') {
+                break;
+            }
         }
+        if self.peek()? == Some(b'{') { self.value(bytes_max).map(Some) } else { Err(self.unexpected()?) }
     }
 
-    /// Moves from behind the opening brace of a page into its array `field`. False if the page is etcd's answer for no
-    /// keys, which has only a header.
-    fn open_page(&mut self, field: &'static str) -> Result<bool, LineError> {
-        self.line.splice(.., *b"{");
-        while self.open_array(ROW_BYTES_MAX)? {
-            let name = self.line[..self.line.len() - 1].trim_ascii_end().strip_suffix(b":").unwrap_or_default();
-            if name.trim_ascii_end().ends_with(format!("\"{field}\"").as_bytes()) {
-                return Ok(true);
+    /// If the rest of the file is one object with one array of objects, returns the name of that array. There is none
+    /// if an empty array comes first, since that may be the rows.
+    pub(in crate::bulk) fn only_array(&mut self) -> Result<Option<String>, LineError> {
+        let (mut arrays, mut opening) = (Vec::new(), b'{');
+        while let Some(name) = self.member(std::mem::replace(&mut opening, b','))? {
+            match self.skip_value()? {
+                Some(b'{') if arrays.len() < 2 => arrays.push(Some(name)),
+                Some(b']') if arrays.is_empty() => arrays.push(None),
+                _ => {}
             }
-            self.line.push(b']');
-            self.read_nested(Nesting::new(false), None)?;
         }
-        let fields = Fields::of(self.text()?)?;
-        if fields.field("header").is_none() || !fields.has_only(&["header", "count", "more"]) {
-            return Err(ObjectError::NoPage(field).into());
-        }
-        self.has_more_pages = false;
-        Ok(false)
+        let is_only = arrays.len() == 1 && self.peek()?.is_none();
+        Ok(arrays.pop().flatten().filter(|_| is_only))
     }
 
-    /// Moves from behind the array of a page to the page's end, and notes whether the store had more to give.
-    fn close_page(&mut self) -> Result<(), LineError> {
-        self.line.splice(.., *br#"{"":0"#);
-        self.read_nested(Nesting::new(false), Some(ROW_BYTES_MAX))?;
-        let fields = Fields::of(self.text()?).map_err(|error| match error {
-            // The columns of this text are not those of the file.
-            JsonlError::Json { .. } => LineError::from(ObjectError::Unfinished),
-            error => error.into(),
-        })?;
-        let is_set = |name| fields.field(name).is_some_and(|json| !matches!(json, "false" | "null"));
-        self.has_more_pages = ["more", "LastEvaluatedKey", "NextToken"].into_iter().any(is_set);
+    /// Reads the members of a page up to its array `field`, or to the page's end. `opening` stands before the first.
+    fn find_array(&mut self, mut opening: u8, field: &str) -> Result<(), LineError> {
+        let (begun, is_start, mut has_header, mut has_others) = (self.next, opening == b'{', false, false);
+        self.has_more_pages &= !is_start;
+        while let Some(name) = self.member(std::mem::replace(&mut opening, b','))? {
+            if name == field && self.step(b'[')? {
+                self.is_in_array = true;
+                return Ok(());
+            }
+            self.skip_value()?;
+            has_header |= name == "header";
+            has_others |= !matches!(&*name, "header" | "count" | "more");
+            self.has_more_pages |= matches!(&*name, "more" | "LastEvaluatedKey" | "NextToken")
+                && !matches!(&self.line[..], b"false" | b"null");
+        }
+        // For no keys, etcd answers with a header alone.
+        if is_start && (has_others || !has_header) {
+            self.begun = begun;
+            return Err(ObjectError::NoPage(field.to_owned()).into());
+        }
         Ok(())
     }
 
-    /// Reads on within an object, into the next field that is an array. False at the object's end.
-    fn open_array(&mut self, bytes_max: usize) -> Result<bool, LineError> {
-        self.read_nested(Nesting::new(true), Some(bytes_max))?;
-        Ok(self.line.ends_with(b"["))
+    /// Moves over `opening`, and over the name and colon of a member. Returns `None` at the end of the object.
+    fn member(&mut self, opening: u8) -> Result<Option<String>, LineError> {
+        let is_opened = self.step(opening)?;
+        if is_opened == (opening == b'{') && self.step(b'}')? {
+            return Ok(None);
+        }
+        if !is_opened || self.peek()? != Some(b'"') {
+            return Err(self.unexpected()?);
+        }
+        let name = self.value(LINE_BYTES_MAX)?;
+        let name = serde_json::from_str(name).map_err(|error| JsonlError::of(name, error))?;
+        self.require(b':').map(|()| Some(name))
     }
 
-    /// Moves behind the bracket at which `nesting` stops. With a limit, the bytes are appended to the line.
-    fn read_nested(&mut self, mut nesting: Nesting, bytes_max: Option<usize>) -> Result<(), LineError> {
-        loop {
-            let buffer = self.reader.fill_buf()?;
-            if buffer.is_empty() {
-                return Err(ObjectError::Unfinished.into());
-            }
-            let end = nesting.end_in(buffer);
-            let bytes = end.unwrap_or(buffer.len());
-            match bytes_max {
-                Some(bytes_max) if self.line.len() + bytes > bytes_max => return Err(LineError::TooLong { bytes_max }),
-                Some(_) => self.line.extend_from_slice(&buffer[..bytes]),
-                None => {}
-            }
-            self.advance(bytes);
-            if end.is_some() {
-                return Ok(());
+    /// Moves over a value. An array may have any size; returns the first byte within it.
+    fn skip_value(&mut self) -> Result<Option<u8>, LineError> {
+        if !self.step(b'[')? {
+            return self.value(LINE_BYTES_MAX).map(|_| None);
+        }
+        let first = self.peek()?;
+        while first != Some(b']') && self.value(LINE_BYTES_MAX).map(|_| true)? && self.step(b',')? {}
+        self.require(b']').map(|()| first)
+    }
+
+    /// Reads the next value, with a window that grows until the value ends in it.
+    fn value(&mut self, bytes_max: usize) -> Result<&str, LineError> {
+        self.peek()?;
+        self.begun = self.next;
+        self.line.clear();
+        let mut failed_at = None;
+        while self.line.len() <= bytes_max {
+            let more = self.line.len().clamp(WINDOW_BYTES, (bytes_max - self.line.len()).max(WINDOW_BYTES));
+            let is_last = self.reader.by_ref().take(more as u64).read_to_end(&mut self.line)? == 0;
+            let mut values = serde_json::Deserializer::from_slice(&self.line).into_iter::<IgnoredAny>();
+            match (values.next(), values.byte_offset()) {
+                (Some(Ok(_)), bytes) if is_last || bytes < self.line.len() => {
+                    self.reader.seek_relative(bytes as i64 - self.line.len() as i64)?;
+                    self.next += bytes as u64;
+                    self.line.truncate(bytes);
+                    return self.text();
+                }
+                // An error that the end of the window has caused moves when the window grows.
+                (Some(Err(error)), _) if !error.is_eof() => {
+                    if failed_at.replace((error.line(), error.column())) == failed_at {
+                        return Err(JsonlError::of(&String::from_utf8_lossy(&self.line), error).into());
+                    }
+                }
+                _ if is_last => return Err(ObjectError::Unfinished.into()),
+                _ => {}
             }
         }
+        Err(LineError::TooLong { bytes_max })
     }
 
-    /// Moves over white space, and returns the byte behind it.
+    fn require(&mut self, byte: u8) -> Result<(), LineError> {
+        if self.step(byte)? { Ok(()) } else { Err(self.unexpected()?) }
+    }
+
+    /// Returns the error for what comes next.
+    fn unexpected(&mut self) -> io::Result<LineError> {
+        let byte = self.peek()?;
+        let found = String::from_utf8_lossy(self.reader.fill_buf()?).chars().take(12).collect();
+        let error = match byte {
+            None => return Ok(ObjectError::Unfinished.into()),
+            Some(b']' | b'}') if self.last_step == b',' => return Ok(JsonlError::Mistake(Mistake::Comma).into()),
+            Some(b'/' | b'#') => JsonlError::Mistake(Mistake::Comment).into(),
+            Some(_) => ObjectError::NoObject(found).into(),
+        };
+        self.begun = self.next;
+        Ok(error)
+    }
+
+    /// Moves over `byte`, if it comes next.
+    fn step(&mut self, byte: u8) -> io::Result<bool> {
+        let is_next = self.peek()? == Some(byte);
+        if is_next {
+            self.advance(1);
+            self.last_step = byte;
+        }
+        Ok(is_next)
+    }
+
+    /// Moves over white space and byte-order marks, and returns the byte behind them.
     fn peek(&mut self) -> io::Result<Option<u8>> {
         loop {
             let buffer = self.reader.fill_buf()?;
-            let rest = buffer.trim_ascii_start();
-            let (spaces, byte) = (buffer.len() - rest.len(), rest.first().copied());
-            self.advance(spaces);
-            if byte.is_some() || spaces == 0 {
-                return Ok(byte);
+            match buffer.len() - buffer.strip_prefix(BOM.as_bytes()).unwrap_or(buffer).trim_ascii_start().len() {
+                0 => return Ok(buffer.first().copied()),
+                bytes => self.advance(bytes),
             }
         }
-    }
-
-    fn advance(&mut self, bytes: usize) {
-        self.reader.consume(bytes);
-        self.next += bytes as u64;
     }
 }

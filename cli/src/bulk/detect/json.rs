@@ -15,6 +15,7 @@ use crate::bulk::exports::{Export, ExportError, Origin};
 use crate::bulk::jsonl::{JsonlError, Mistake};
 use crate::bulk::key::KeyFields;
 use crate::bulk::objects::{Fields, Frame};
+use crate::bulk::shells;
 use crate::bulk::source::{Source, SourceError};
 
 /// A field in the header of each answer of etcd.
@@ -38,27 +39,30 @@ pub(super) fn detect(source: &Source, start: u64, options: &FileOptions) -> Resu
         line => Ok(line.map(|(line, _)| line.trim().to_owned()).unwrap_or_default()),
     })?;
     let frame = if first.starts_with('[') { Frame::Array } else { Frame::None };
-    let mut sample = Sample::of(source, start, frame)?;
+    let mut sample = Sample::of(source, start, frame.clone())?;
     let key = sample.key(options);
-    let mut start = start;
     // A page of DynamoDB has fields of its own, such as `Count`, which may have the name of the table's key.
     let is_page =
         sample.first().is_some_and(|fields| fields.field("ScannedCount").and(fields.field("Items")).is_some());
     if frame == Frame::None && (is_page || !key.as_ref().is_some_and(|key| sample.has(key))) {
         for field in ["kvs", "Items"].into_iter().filter(|_| options.from != Some(Origin::Plain)) {
-            let pages = Sample::of(source, start, Frame::Pages(field))?;
-            if pages.is_empty {
+            let pages = Sample::of(source, start, Frame::Pages(field.to_owned()))?;
+            if pages.is_empty && !first.is_empty() {
                 return Err(SourceError::NoObjects { path: source.path.clone() });
             }
             if let Some(export) = pages.export(source, options)?.filter(|_| !pages.objects.is_empty()) {
                 return Ok((Shape::Export(pages.frame, export), start));
             }
         }
-        if let Some(key) = &key
-            && let Some(rows) = source.scan(start, |cursor| nested_rows(cursor, key))?
+        if key.as_ref().is_some_and(|key| !sample.has(key))
+            && let Some(field) = source.scan(start, Cursor::only_array)?
         {
-            (sample, start) = (Sample::of(source, rows, Frame::Field)?, rows);
+            sample = Sample::of(source, start, Frame::Pages(field))?;
         }
+    }
+    if let Some(form) = sample.first().filter(|_| options.from.is_none()).and_then(|first| sample.form(&first, options))
+    {
+        return Err(SourceError::OtherFormat { path: source.path.clone(), kind: form });
     }
     let shape = match (sample.export(source, options)?, sample.key(options)) {
         (Some(export), _) => Shape::Export(sample.frame, export),
@@ -73,28 +77,17 @@ pub(super) fn is_comment(line: &str) -> bool {
     matches!(line.trim_ascii_start().as_bytes(), [b'/', b'/' | b'*', ..] | [b'#' | b'*', ..]) && !line.contains('\t')
 }
 
-/// If the file is one object that lacks the key and has one array of objects, returns the byte offset at which that
-/// array begins.
-fn nested_rows(cursor: &mut Cursor, key: &KeyFields) -> Result<Option<u64>, LineError> {
-    let Some(outline) = cursor.outline()? else { return Ok(None) };
-    // An object that cannot be read is reported later, when the records are read.
-    let Ok(fields) = Fields::of(&outline.text) else { return Ok(None) };
-    let Some(rows) = fields.rows().filter(|_| fields.keys(key).is_err()) else { return Ok(None) };
-    let in_text = rows.as_ptr().addr() - outline.text.as_ptr().addr();
-    let in_file = outline.arrays.iter().find(|(at, _)| *at == in_text).map(|(_, at)| *at);
-    Ok(if cursor.outline()?.is_none() { in_file } else { None })
-}
-
 impl Sample {
     /// Samples the first objects of a file. The sample ends before an object that cannot be read, which is reported
     /// later, when the records are read.
     fn of(source: &Source, start: u64, frame: Frame) -> Result<Self, SourceError> {
         source.scan(start, |cursor| {
-            let is_in_etcd_page = frame == Frame::Pages("kvs") && memmem::find(cursor.ahead()?, ETCD_HEADER).is_some();
+            let is_in_etcd_page =
+                frame == Frame::Pages("kvs".into()) && memmem::find(cursor.ahead()?, ETCD_HEADER).is_some();
             let mut sample = Self { frame, objects: Vec::new(), is_empty: false, is_in_etcd_page };
             let mut bytes = 0;
             while sample.objects.len() < SAMPLE_ROWS && bytes < ROW_BYTES_MAX {
-                match cursor.object(frame, ROW_BYTES_MAX).map(|object| object.map(str::to_owned)) {
+                match cursor.object(&sample.frame, ROW_BYTES_MAX).map(|object| object.map(str::to_owned)) {
                     Ok(Some(object)) => {
                         bytes += object.len();
                         sample.objects.push((object, cursor.begun));
@@ -119,6 +112,12 @@ impl Sample {
 
     fn key(&self, options: &FileOptions) -> Option<KeyFields> {
         options.key(|name| self.first().is_some_and(|fields| fields.field(name).is_some()))
+    }
+
+    /// Names an export that is not read, unless the user has named a key that only a plain row has.
+    fn form(&self, first: &Fields<'_>, options: &FileOptions) -> Option<&'static str> {
+        let has_key = self.key(options).is_some_and(|key| self.has(&key));
+        shells::redis_dump(first).or_else(|| dynamodb::other_form(first).filter(|_| !has_key))
     }
 
     /// The store that the options name, or else the objects.

@@ -5,6 +5,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::bulk::repeats::Repeats;
 use crate::bulk::survey::Survey;
 
 type Pairs = Vec<(String, String)>;
@@ -48,7 +49,9 @@ fn gives(arguments: &str, bytes: impl AsRef<[u8]>, expected: &[(&str, &str)]) {
 fn spellings(text: &str) -> Vec<Vec<u8>> {
     let texts = [text.to_owned(), format!("\u{feff}{text}\n"), format!("{text}\n\n  \n")];
     let texts = texts.iter().flat_map(|text| ["\n", "\r\n", "\r"].map(|end| text.replace('\n', end)));
-    let utf16 = |text: &str, order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect();
+    let utf16 = |text: &str, order: fn(u16) -> [u8; 2]| {
+        "\u{feff}".encode_utf16().chain(text.trim_start_matches('\u{feff}').encode_utf16()).flat_map(order).collect()
+    };
     texts.flat_map(|text| [utf16(&text, u16::to_le_bytes), utf16(&text, u16::to_be_bytes), text.into_bytes()]).collect()
 }
 
@@ -64,6 +67,8 @@ fn every_spelling_of_a_table_gives_the_same_records() {
         ("a.csv", "id, name\n1, \"Lee, Kim\"\n2, Zoë"),
         ("a.csv", ";;\nid ;name ;\n1;Lee, Kim;\n\n2;Zoë;\n;;"),
         ("a.csv --skip-lines 1", "Report\nid|name\n1|Lee, Kim\n2|Zoë"),
+        ("a.csv --delimiter ¦", "id¦name\n1¦\"Lee, Kim\"\n2¦Zoë"),
+        ("a.csv", "id,name\n1,\"Lee, Kim\"  \n2,Zoë"),
         ("a --columns id,name", "1|Lee, Kim\n2|Zoë"),
         ("a --key-column id", "id|name\n1|Lee, Kim\n2|Zoë\n(2 rows)"),
         ("a --key-column id", &format!("{one}\n{two}")),
@@ -75,6 +80,8 @@ fn every_spelling_of_a_table_gives_the_same_records() {
         spellings(text).iter().for_each(|bytes| gives(arguments, bytes, &expected));
     }
     gives("a.csv --encoding windows-1252", b"id;name\r\n1;Lee, Kim\r\n2;Zo\xeb\r\n", &expected);
+    let unmarked = Vec::from_iter("id;name\n1;Lee, Kim\n2;Zoë".encode_utf16().flat_map(u16::to_be_bytes));
+    gives("a.csv --encoding utf-16be", unmarked, &expected);
 }
 
 #[test]
@@ -91,9 +98,13 @@ fn every_spelling_of_keys_and_values_gives_the_same_records() {
 
 #[test]
 fn fields_keep_their_bytes() {
-    gives("a.csv", "k,v\n007, 5\" pipe \n", &[("007", r#"{"k":"007","v":" 5\" pipe "}"#)]);
-    gives("a.csv", "k,\"v\nw\"\n1,\"\"\"a\"\"\r\n\nb\"\n", &[("1", r#"{"k":"1","v\nw":"\"a\"\r\n\nb"}"#)]);
-    gives("a.csv", "k;a, b\n1;2\n", &[("1", r#"{"a, b":"2","k":"1"}"#)]);
+    gives("a.csv --key-column k", "k,v\n007, 5\" pipe \n", &[("007", r#"{"k":"007","v":" 5\" pipe "}"#)]);
+    gives(
+        "a.csv --key-column k",
+        "k,\"v\nw\"\n1,\"\"\"a\"\"\r\n\nb\"\n",
+        &[("1", r#"{"k":"1","v\nw":"\"a\"\r\n\nb"}"#)],
+    );
+    gives("a.csv --key-column k", "k;a, b\n1;2\n", &[("1", r#"{"a, b":"2","k":"1"}"#)]);
     gives("a.csv", ",v\n0,a\n", &[("0", r#"{"":"0","v":"a"}"#)]);
     gives("a --dialect spreadsheet", "k\tC:\\temp\r\n", &[("k", "C:\\temp")]);
 }
@@ -127,7 +138,11 @@ fn a_table_is_read_in_its_dialect() {
     gives(&table("plain"), text, &[("1", r#"{"k":"1","v":"\"a\\n"}"#), ("2", r#"{"k":"2","v":"\\N"}"#)]);
     gives(&table("editor"), text, &[("1", r#"{"k":"1","v":"\"a\n"}"#), ("2", r#"{"k":"2","v":""}"#)]);
     gives(&table("editor"), "k\tv\n1\t\\0\\b\n", &[("1", r#"{"k":"1","v":"\u0000\b"}"#)]);
-    gives("a.csv --dialect plain", "k,v\n1,\"a\n", &[("1", r#"{"k":"1","v":"\"a"}"#)]);
+    gives("a.csv --dialect plain", "id,v\n1,\"a\n", &[("1", r#"{"id":"1","v":"\"a"}"#)]);
+    gives("a.csv", "id,v\n1,\"C:\\\"\n", &[("1", r#"{"id":"1","v":"C:\\"}"#)]);
+    let cqlsh = [r"id,v", r#"1,5\" pipe"#, r#"2,"[\"a\",\"b\\\"]""#].join("\r\n");
+    let rows = [("1", r#"{"id":"1","v":"5\" pipe"}"#), ("2", r#"{"id":"2","v":"[\"a\",\"b\\\"]"}"#)];
+    gives("a --dialect cqlsh", cqlsh, &rows);
     gives("a.csv --dialect plain", "k\t\"C:\\temp\"\n", &[("k", "\"C:\\temp\"")]);
 }
 
@@ -135,10 +150,12 @@ fn a_table_is_read_in_its_dialect() {
 #[test]
 fn old_dumps_load_unchanged() {
     gives("a", "{a}\rb\t1\r\n \t\nc\t\"x\ry\"\n", &[("{a}\rb", "1\r"), (" ", ""), ("c", "\"x\ry\"")]);
-    gives("a", "a\0b\0\t1\0\n", &[("a\0b\0", "1\0")]);
+    gives("a --dialect dump", "a\0b\0\t1\0\n", &[("a\0b\0", "1\0")]);
     gives("a --dialect dump", "\u{feff}a\t1\r\n", &[("\u{feff}a", "1\r")]);
-    gives("a", "\0\t\0\n", &[("\0", "\0")]);
+    gives("a", "\0\0\0\x01\t\0\n", &[("\0\0\0\x01", "\0")]);
+    gives("a --dialect dump", "\0\t\0\n", &[("\0", "\0")]);
     gives("a", "", &[]);
+    gives("a.jsonl", "", &[]);
 }
 
 #[test]
@@ -174,12 +191,67 @@ fn a_refusal_names_the_line_and_the_cause() {
         ("a", b"+----+\n| id |\n", "psql --csv"),
         ("a.csv", "┌────┐\n│ id │\n".as_bytes(), "psql --csv"),
         ("a.csv", b"INSERT INTO t VALUES(1,'a');\nINSERT INTO t VALUES(2,'b');\n", "this is SQL"),
-        ("a.jsonl", "{\"key\":\u{a0}\"a\"}".as_bytes(), "no-break space"),
+        ("a.jsonl", "{\"key\":\u{a0}\"a\"}".as_bytes(), "U+00A0 is not ASCII"),
         ("a.jsonl", br#"{"key":"a","value":"1","expires_ms":1}"#, "has expired"),
         ("a.jsonl --key-column id", b"{}", "--key-column"),
+        ("a.csv", b"i\0d\0\n\x001\0", "--encoding utf-16le"),
+        ("a.tsv", b"\0a\0\t\x001\0\n", "--encoding utf-16be"),
+        ("a.tsv", b"8\x04<\x04O\x04\t\0\x18\x042\x04", "--encoding utf-16le"),
+        ("a.xlsx", b"PK\x03\x04", "workbook"),
+        ("a.csv", b"id,v\n1,\"a\" b \"c\"\n", ":2: text follows the closing quote"),
+        ("a.csv", b"id,v\n1,\"a\"\"", ":2: a quote does not end"),
+        ("a.csv", b"id,v\n1,5\\\" pipe\n", ":2: a backslash stands before a quote; write --dialect cqlsh"),
+        ("a.csv", b"id,v\n1,\"5\\\", black\"\n", "--dialect cqlsh"),
+        ("a.csv", b"id,v\n1,\"black, 5\\\"\"\n", "--dialect cqlsh"),
+        ("a.tsv", b"p\tC:\\temp\\new\r\n", ":1: a field has a backslash"),
     ] {
         let error = read(arguments, bytes).expect_err(cause).to_string();
         assert!(error.contains(cause), "{error} lacks {cause}");
+    }
+}
+
+#[test]
+fn two_backslashes_name_the_dialect_of_cqlsh() {
+    let warnings = |arguments, text| read(arguments, text).expect("a table").1;
+    assert!(warnings("a.csv", "id,v\n1,C:\\\\dir\n").contains("--dialect cqlsh"));
+    assert_eq!(
+        warnings("a.csv --dialect spreadsheet", "id,v\n1,C:\\\\dir\n") + &warnings("a.csv", "id,v\n1,C:\\dir\n"),
+        ""
+    );
+}
+
+#[test]
+fn no_row_is_lost_unless_an_option_says_so() {
+    let refusal = |arguments, text| read(arguments, text).expect_err(text).to_string();
+    for headless in ["kim,Oslo\nlee,Lima\n", "1,Kim\n2,Ada\n", "kim,email\nlee,phone\n"] {
+        assert!(refusal("a.csv", headless).contains(":1: this row may be the header, or data"));
+        assert_eq!(read("a.csv --columns a,b", headless).expect("named").0.len(), 2);
+    }
+    for (arguments, text) in [
+        ("a.csv", "id,v\n1,a\n2,b\n1,c\n2,d\n"),
+        ("a.tsv", "\n1\ta\n2\tb\n1\tc\n"),
+        ("a --key-column id", "[\n{\"id\":1},\n{\"id\":2},\n{\"id\":\"1\"}]"),
+    ] {
+        assert!(refusal(arguments, text).contains(":4: the record has the key of line 2"), "{text}");
+        assert!(read(&format!("{arguments} --keep-last"), text).is_ok());
+    }
+}
+
+#[test]
+fn a_file_that_is_read_in_shares_has_the_same_repeats() {
+    let text = String::from_iter((0..1_000).map(|line| format!("{:03}\tv\n", line % 900)));
+    let source = Source::of(Path::new("a"), text.as_bytes(), false, &FileOptions::default()).expect("records");
+    for shares in [1, 7] {
+        let repeats = Repeats::in_shares(&source, shares).expect("records");
+        assert_eq!(repeats, Repeats { count: 100, first: Some((900 * 6, 0)) });
+    }
+}
+
+#[test]
+fn a_number_may_stand_where_the_window_of_a_value_ends() {
+    for padding in 470..520 {
+        let row = format!(r#"{{"id":1,"a":"{}","b":-1.5e+7,"c":true}}"#, "x".repeat(padding));
+        gives("a --key-column id", format!("[{row}]"), &[("1", &row)]);
     }
 }
 
@@ -188,20 +260,15 @@ fn what_is_probably_not_meant_brings_a_warning() {
     for (name, text, doubt) in [
         ("a.tsv", "a\t1\nb\t2\r\n", ":2: the line ends are mixed"),
         ("a.tsv", "a\t\"1\"\n", ":1: the quotes"),
-        ("a.tsv", "p\tC:\\temp\\new\r\n", ":1: a backslash was read as an escape"),
         ("a.tsv", "ID\tname\n1\ta\n", ":1: this looks like a header"),
         ("a.tsv", "p\tC:\\temp\\new\n", "--dialect plain"),
         ("a.tsv", "p\t{\"a\":\"b\\nc\"}\n", "--dialect plain"),
         ("a.tsv", "p\t{\"a\":\"C:\\\\new\"}\n", "--dialect plain"),
         ("a.tsv", "user_id\tcity\n1\ta\n", ":1: this looks like a header"),
-        ("a.tsv", "a\t1\na\t2\n", ":2: the row replaces"),
         ("a --key-column k", "k\tv\n1\t\"Heroes\"\n", ":2: the quotes around a field are dropped"),
         ("a --key-column k", "k\tv\n1\ta\\nb\n", "--dialect editor"),
-        ("a.csv", "u1,Oslo\nu2,Lima\n", "--columns"),
         ("a.tsv", "Report\t\n1\ta\n", "or a title"),
-        ("a.csv", "1,Kim\n2,Ada\n", "add a header"),
-        ("a.csv", "k,v\n1,a\n1,b\n1,c\n", ":3 (and 1 more): the row replaces"),
-        ("a.csv", "k,v\na,1\nTotal,1\n", ":3: this looks like a row of totals"),
+        ("a.csv", "id,v\na,1\nTotal,1\n", ":3: this looks like a row of totals"),
     ] {
         let (_, warnings) = read(name, text).expect(doubt);
         assert!(warnings.contains(doubt), "{warnings} lacks {doubt}");
@@ -213,13 +280,13 @@ proptest! {
     fn a_dump_loads_back_unchanged(pairs in vec(("[a{` \"\\\\\t\r\n\u{feff}]{1,4}", "[r \"\\\\\t\r\n]{0,3}"), 1..4)) {
         let mut dump = String::new();
         pairs.iter().for_each(|(key, value)| tsv::encode(key, value, &mut dump));
-        prop_assert_eq!(read("a", dump).expect("a dump").0, pairs);
+        prop_assert_eq!(read("a --keep-last", dump).expect("a dump").0, pairs);
     }
 
     #[test]
     fn quoted_fields_are_read_back(fields in vec("[a,; \"\r\n]{0,6}", 2)) {
         let [a, b] = [0, 1].map(|at| fields[at].replace('"', "\"\""));
         let value = serde_json::json!({"a": fields[0], "b": fields[1], "k": "1"}).to_string();
-        gives("a.csv", format!("k,a,b\n1,\"{a}\",\"{b}\"\n"), &[("1", &value)]);
+        gives("a.csv --key-column k", format!("k,a,b\n1,\"{a}\",\"{b}\"\n"), &[("1", &value)]);
     }
 }

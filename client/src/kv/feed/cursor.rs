@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use quorate_protocol::api::feed::{Freshness, Progress, Share};
+use quorate_ring::PartitionId;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -52,6 +53,13 @@ pub enum FeedProblem {
         /// A description of the feed that was requested.
         wanted: String,
     },
+}
+
+impl Cursor {
+    /// Returns the partitions in which the consumer has a position. Any other partition begins with a reset.
+    pub fn begun(&self) -> impl Iterator<Item = PartitionId> {
+        self.progress.partitions.iter().filter(|it| !it.positions.is_empty()).map(|it| it.partition)
+    }
 }
 
 impl Source {

@@ -34,7 +34,7 @@ pub(crate) fn of_expiring(update: &Update, has_ttl: bool) -> Content {
 
 fn plain_function(function: Function) -> Function {
     match function {
-        Function::IncrementUntil(by, _) => Function::Increment(by),
+        Function::IncrementUntil(by, _) | Function::IncrementWithin(by, _) => Function::Increment(by),
         Function::AppendUntil(tail, _) => Function::Append(tail),
         Function::Log(LogChange::Push(entries)) => {
             Function::Log(LogChange::Push(entries.iter().map(canonical).collect()))

@@ -1,12 +1,19 @@
 //! Server introspection: `INFO`, `CONFIG GET`, `COMMAND`, `TIME` and `WAIT`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use futures::future::join_all;
+use quorate_protocol::admission::users::{Principal, Right};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::quorum::level::{Access, majority};
 use quorate_rpc::kv::Local;
 
 use super::dispatch::one_key::{OnKeys, Shape};
+use super::session::Session;
 use super::table::{self, Command, Run};
+use crate::cached::with_timeout;
+use crate::redis::engine::Workspace;
 use crate::redis::engine::{Caller, Gateway};
 use crate::redis::resp::{Answer, Error, Reply, at_least, glob, integer, option};
 
@@ -16,7 +23,40 @@ pub(crate) const REDIS_VERSION: &str = "7.0.0";
 /// Most names or patterns in one command.
 const NAMES_MAX: usize = 256;
 
-pub(crate) fn info(gateway: &Gateway, args: &[Bytes]) -> Answer {
+/// Runs `INFO`. The keys are counted by what the replicas store, at most once a second.
+pub(crate) async fn info(session: &mut Session, args: &[Bytes]) -> Answer {
+    let gateway = &session.caller.gateway;
+    let mut counted = Arc::default();
+    if is_asked(&names(args)?, "Keyspace") {
+        let count = async |db| {
+            let counted = async { Ok(gateway.node.estimate_keys(gateway.bucket_name(db)).await) };
+            Some((db, with_timeout(&gateway.client, counted).await??))
+        };
+        let counts =
+            async { join_all(gateway.databases().into_iter().map(count)).await.into_iter().flatten().collect() };
+        counted = gateway.key_counts.or(counts).await;
+    }
+    info_of(gateway, &session.principal, &counted, args)
+}
+
+/// Within a transaction or a script, `INFO` tells the last count of the keys.
+pub(crate) fn info_within(space: &mut Workspace, args: &[Bytes]) -> Answer {
+    let caller = space.caller()?;
+    info_of(&caller.gateway, &caller.principal, &caller.gateway.key_counts.last().unwrap_or_default(), args)
+}
+
+fn is_asked(asked: &[String], section: &str) -> bool {
+    let is_named = |name: &str| asked.iter().any(|it| it.eq_ignore_ascii_case(name));
+    asked.is_empty() || [section, "all", "default", "everything"].into_iter().any(is_named)
+}
+
+fn info_of(gateway: &Gateway, who: &Principal, counts: &[(usize, u64)], args: &[Bytes]) -> Answer {
+    let may_read = |db| {
+        let bucket = gateway.bucket_name(db).parse().ok();
+        gateway.allows(who, (Right::Read, bucket.as_ref(), b"")).is_ok()
+    };
+    let counts = counts.iter().filter(|(db, keys)| *keys > 0 && may_read(*db));
+    let keyspace = Vec::from_iter(counts.map(|(db, keys)| format!("db{db}:keys={keys},expires=0,avg_ttl=0")));
     let uptime = gateway.started.elapsed().as_secs();
     let server = format!(
         "redis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\nserver_name:quorate\r\nquorate_version:{}\r\n\
@@ -38,11 +78,10 @@ pub(crate) fn info(gateway: &Gateway, args: &[Bytes]) -> Answer {
         ("Persistence", "loading:0"),
         ("Replication", "role:master\r\nconnected_slaves:0"),
         ("Cluster", "cluster_enabled:1"),
+        ("Keyspace", &keyspace.join("\r\n")),
     ];
     let asked = names(args)?;
-    let is_asked = |name: &str| asked.contains(&name.to_ascii_lowercase());
-    let all = asked.is_empty() || ["all", "default", "everything"].into_iter().any(is_asked);
-    let sections = sections.iter().filter(|(name, _)| all || is_asked(name));
+    let sections = sections.iter().filter(|(name, _)| is_asked(&asked, name));
     Ok(Reply::Text(sections.map(|(name, lines)| format!("# {name}\r\n{lines}\r\n")).collect::<Vec<_>>().join("\r\n")))
 }
 

@@ -1,20 +1,18 @@
-//! Redis Cluster slot map, derived from the ring.
+//! The slot map for Redis Cluster clients: the node that was asked is the master of all slots.
 //!
-//! Quorate has the same slots. Every node that answers is shown as a master, with the slots of which it is the first
-//! replica that answers. The Rust client sends its linearizable operations there too. Any node serves any key, so a
-//! client with an old map is only slower. With regions, the replicas in the region of the asked node come first, and
-//! nodes of other regions are shown only if they get slots: a client may ask any node of its map for the next map.
+//! Any node serves any key, and answers `KEYS`, `SCAN` and `DBSIZE` for the whole cluster. A cluster client adds up the
+//! answers of all masters, and a node cannot tell its connections from others. So the map has one master. The other
+//! nodes that answer are shown as its replicas, and the client turns to them when the master fails. With regions, only
+//! the nodes of the master's region are shown, unless it has no other.
 //!
-//! A node that is cut off gives the slots that it cannot serve to the nodes out of its reach: see [`redirect`].
+//! A node that is cut off names a node out of its reach as the master: see [`redirect`].
 
 pub(crate) mod redirect;
-
-use std::fmt::Write;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use quorate_client::{NodeId, ScopedLevel};
-use quorate_ring::{PartitionId, PlacementTable, Region, SLOTS, slot_of};
+use quorate_ring::{PartitionId, SLOTS, slot_of};
 use quorate_rpc::kv::{Local, ScopedDoors};
 
 use self::redirect::CUT_OFF;
@@ -23,34 +21,20 @@ use crate::cached::with_timeout;
 use crate::redis::engine::Gateway;
 use crate::redis::resp::{Answer, Error, Reply};
 
-pub(crate) struct Master {
+/// A node's Redis listener.
+pub(crate) struct Endpoint {
     node: NodeId,
     pub(crate) host: String,
     pub(crate) port: u16,
-    /// The first and the last slot of each range.
-    slots: Vec<[u16; 2]>,
 }
 
-impl Master {
-    /// Creates a master that has no slots yet. Returns `None` if the node has no listener with this level: routing must
-    /// not change a client's level.
+impl Endpoint {
+    /// Returns `None` if the node has no listener with this level: routing must not change a client's level.
     pub(crate) fn new(node: NodeId, listeners: &ScopedDoors, listener_level: Option<ScopedLevel>) -> Option<Self> {
         let (_, address) = listeners.redis.iter().find(|(level, _)| *level == listener_level)?;
         let (host, port) = address.rsplit_once(':')?;
-        Some(Self { node, host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()?, slots: Vec::new() })
+        Some(Self { node, host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()? })
     }
-}
-
-/// All nodes, in the order in which they become the master of a partition: first the replicas in `region`.
-pub(crate) fn in_order(
-    table: &PlacementTable,
-    partition: PartitionId,
-    region: Option<Region>,
-) -> impl Iterator<Item = NodeId> {
-    let replicas = table.preference_list(partition);
-    let [near, _] = region.map_or(replicas.halves(), |region| replicas.local(region));
-    let far = replicas.iter().enumerate().filter(move |(place, _)| !near.contains(*place)).map(|(_, node)| node);
-    replicas.at(near).chain(far).chain(table.walk(partition).iter().copied())
 }
 
 async fn addresses(gateway: &Gateway) -> Vec<(NodeId, ScopedDoors)> {
@@ -64,38 +48,21 @@ async fn addresses(gateway: &Gateway) -> Vec<(NodeId, ScopedDoors)> {
     addresses
 }
 
-/// The nodes that listen at the level of this connection's listener.
-async fn masters(session: &Session) -> Result<Vec<Master>, Error> {
+/// The nodes that listen at the level of this connection's listener: first the master, and then its replicas.
+async fn endpoints(session: &Session) -> Result<Vec<Endpoint>, Error> {
     let gateway = &session.caller.gateway;
-    let addresses = gateway.addresses.or(addresses(gateway)).await;
-    let reached = addresses.iter().filter(|(node, _)| gateway.node.reaches(*node));
-    let mut masters: Vec<Master> =
-        reached.filter_map(|(node, listeners)| Master::new(*node, listeners, session.listener_level)).collect();
-    let (reached, is_cut_off) = (masters.len(), gateway.is_cut_off());
-    let (ring, regions) = (gateway.client.ring(), gateway.client.regions());
-    let table = gateway.property(session.caller.bucket.name(), |rules| regions.table(&ring, rules));
-    let table = table.flatten().filter(|_| !masters.is_empty());
-    let table = table.ok_or(Error::verbatim("CLUSTERDOWN this node is no member, or the bucket does not exist"))?;
-    for partition in ring.partitions().iter() {
-        let index_of = |masters: &[Master], node| masters.iter().position(|master| master.node == node);
-        let first = if is_cut_off && let Some(other) = session.other_master(partition)? {
-            index_of(&masters, other.node).unwrap_or_else(|| {
-                masters.push(other);
-                masters.len() - 1
-            })
-        } else {
-            in_order(table, partition, gateway.node.region())
-                .find_map(|node| index_of(&masters[..reached], node))
-                .unwrap_or(0)
-        };
-        let (ranges, slots) = (&mut masters[first].slots, ring.partitions().slots(partition));
-        match ranges.last_mut() {
-            Some([_, last]) if *last + 1 == slots.start => *last = slots.end - 1,
-            _ => ranges.push([slots.start, slots.end - 1]),
-        }
+    let (addresses, me) = (gateway.addresses.or(addresses(gateway)).await, gateway.node.id());
+    if gateway.is_cut_off() && gateway.partitions.iter().any(|partition| session.cannot_serve(partition)) {
+        return session.out_of_reach();
     }
-    masters.retain(|master| !master.slots.is_empty() || regions.of(master.node) == gateway.node.region());
-    Ok(masters)
+    let (regions, reached) = (gateway.client.regions(), addresses.iter().filter(|(it, _)| gateway.node.reaches(*it)));
+    let mut all = Vec::from_iter(reached.filter_map(|(node, it)| Endpoint::new(*node, it, session.listener_level)));
+    let is_near = |endpoint: &Endpoint| regions.of(endpoint.node) == gateway.node.region();
+    if all.iter().filter(|it| is_near(it)).count() > 1 {
+        all.retain(is_near);
+    }
+    all.sort_by_key(|endpoint| (endpoint.node != me, !is_near(endpoint)));
+    if all.is_empty() { Err(Error::verbatim("CLUSTERDOWN this node is no member")) } else { Ok(all) }
 }
 
 /// Returns a node's Redis Cluster id: forty hexadecimal digits. Tools show the first eight.
@@ -104,61 +71,60 @@ fn id(node: NodeId) -> String {
 }
 
 pub(crate) async fn slots(session: &mut Session, _: &[Bytes]) -> Answer {
-    session.routing.has_map = true;
-    let masters = masters(session).await?;
-    let mut ranges: Vec<_> =
-        masters.iter().flat_map(|master| master.slots.iter().map(move |range| (*range, master))).collect();
-    ranges.sort_by_key(|(range, _)| *range);
-    let describe = |([first, last], master): ([u16; 2], &Master)| {
-        let master = vec![Reply::bulk(&master.host), Reply::count(master.port), Reply::bulk(id(master.node))];
-        Reply::Array(vec![Reply::count(first), Reply::count(last), Reply::Array(master)])
+    session.note_map();
+    let describe = |Endpoint { node, host, port }| {
+        Reply::Array(vec![Reply::bulk(host), Reply::count(port), Reply::bulk(id(node))])
     };
-    Ok(Reply::Array(ranges.into_iter().map(describe).collect()))
+    let all = [0, SLOTS - 1].map(Reply::count).into_iter().chain(endpoints(session).await?.into_iter().map(describe));
+    Ok(Reply::Array(vec![Reply::Array(all.collect())]))
 }
 
 pub(crate) async fn shards(session: &mut Session, _: &[Bytes]) -> Answer {
-    session.routing.has_map = true;
-    let describe = |Master { node, host, port, slots }| {
-        let node = Reply::Map(vec![
+    session.note_map();
+    let describe = |(at, Endpoint { node, host, port })| {
+        Reply::Map(vec![
             ("id", Reply::bulk(id(node))),
             ("port", Reply::count(port)),
             ("ip", Reply::bulk(&host)),
             ("endpoint", Reply::bulk(&host)),
-            ("role", Reply::bulk("master")),
+            ("role", Reply::bulk(if at == 0 { "master" } else { "replica" })),
             ("replication-offset", Reply::Integer(0)),
             ("health", Reply::bulk("online")),
-        ]);
-        let slots = Reply::Array(slots.into_iter().flatten().map(Reply::count).collect());
-        Reply::Map(vec![("slots", slots), ("nodes", Reply::Array(vec![node]))])
+        ])
     };
-    Ok(Reply::Array(masters(session).await?.into_iter().map(describe).collect()))
+    let nodes = Reply::Array(endpoints(session).await?.into_iter().enumerate().map(describe).collect());
+    let slots = Reply::Array([0, SLOTS - 1].map(Reply::count).into());
+    Ok(Reply::Array(vec![Reply::Map(vec![("slots", slots), ("nodes", nodes)])]))
 }
 
 pub(crate) async fn nodes(session: &mut Session, _: &[Bytes]) -> Answer {
-    let mut text = String::new();
-    for Master { node, host, port, slots } in masters(session).await? {
-        let myself = if node == session.caller.gateway.node.id() { "myself," } else { "" };
-        let slots: String = slots.iter().map(|[first, last]| format!(" {first}-{last}")).collect();
-        writeln!(text, "{} {host}:{port}@0 {myself}master - 0 0 {} connected{slots}", id(node), node.0)
-            .expect("a string takes everything");
-    }
-    Ok(Reply::Text(text))
+    session.note_map();
+    let all = endpoints(session).await?;
+    let line = |Endpoint { node, host, port }: &Endpoint| {
+        let (myself, master) = (if *node == session.caller.gateway.node.id() { "myself," } else { "" }, all[0].node);
+        let (role, slots) = match *node == master {
+            true => ("master -".to_owned(), format!(" 0-{}", SLOTS - 1)),
+            false => (format!("slave {}", id(master)), String::new()),
+        };
+        format!("{} {host}:{port}@0 {myself}{role} 0 0 1 connected{slots}\n", id(*node))
+    };
+    Ok(Reply::Text(all.iter().map(line).collect()))
 }
 
 pub(crate) async fn info(session: &mut Session, _: &[Bytes]) -> Answer {
     let gateway = &session.caller.gateway;
-    let count = match masters(session).await {
+    let count = match endpoints(session).await {
         Err(error) if error == CUT_OFF => gateway.client.nodes().len(),
-        masters => masters?.len(),
+        endpoints => endpoints?.len(),
     };
     let (epoch, is_cut_off) = (gateway.client.ring().epoch().0, gateway.is_cut_off());
-    let fails = |partition: &PartitionId| is_cut_off && !matches!(session.other_master(*partition), Ok(None));
+    let fails = |partition: &PartitionId| is_cut_off && session.cannot_serve(*partition);
     let failed: usize = gateway.partitions.iter().filter(fails).map(|it| gateway.partitions.slots(it).len()).sum();
     let (state, served) = (if failed == 0 { "ok" } else { "fail" }, usize::from(SLOTS) - failed);
     Ok(Reply::Text(format!(
         "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{served}\r\n\
          cluster_slots_pfail:{failed}\r\ncluster_slots_fail:0\r\ncluster_known_nodes:{count}\r\n\
-         cluster_size:{count}\r\ncluster_current_epoch:{epoch}\r\n"
+         cluster_size:1\r\ncluster_current_epoch:{epoch}\r\n"
     )))
 }
 

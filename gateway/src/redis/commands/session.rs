@@ -10,7 +10,6 @@ use quorate_rpc::login::{Login, LoginRefusal};
 use quorate_server::ConnectionSlot;
 
 use super::about::REDIS_VERSION;
-use super::cluster::redirect::Routing;
 use super::transaction::Transaction;
 use crate::failure::Kind::NotLoggedIn;
 use crate::redis::engine::peers::Message;
@@ -33,7 +32,6 @@ pub(crate) struct Session {
     pub(crate) level: Option<ScopedLevel>,
     pub(crate) listener_level: Option<ScopedLevel>,
     pub(crate) transaction: Transaction,
-    pub(crate) routing: Routing,
     pub(crate) is_resp3: bool,
     /// Whether the session has ended, so that the connection reads no more commands.
     pub(crate) is_over: bool,
@@ -71,7 +69,6 @@ impl Session {
             level,
             listener_level: level,
             transaction: Transaction::default(),
-            routing: Routing::default(),
             is_resp3: false,
             is_over: false,
             listed,

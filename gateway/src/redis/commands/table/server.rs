@@ -7,7 +7,7 @@ use crate::redis::commands::{about, cluster, extension, flush, scan, slowlog};
 
 const ALL_KEYS: &str = "Every node answers for the whole cluster. Above 10,000 keys the answer is an estimate.";
 const FLUSH: &str = "Also with ASYNC it answers when the keys are gone. Above 1,024 keys it clears the bucket.";
-const RING: &str = "Tells the ring. Every node that answers is a master.";
+const RING: &str = "The node that is asked is the only master.";
 const ANY_NODE: &str = "Does nothing: any node serves any key.";
 const OUR_COMMANDS: &str = "Tells the commands that Quorate has.";
 
@@ -26,8 +26,8 @@ pub(super) const SERVER: &[Command] = &[
         .within(flush::flushall_within)
         .but("As FLUSHDB, for all of redis.buckets."),
     same("flushdb", -1, waits!(flush::flushdb)).within(flush::flushdb_within).but(FLUSH),
-    same("info", -1, Run::Session(|session, args| about::info(&session.caller.gateway, args)))
-        .within(|space, args| about::info(&space.caller()?.gateway, args))
+    same("info", -1, waits!(about::info))
+        .within(about::info_within)
         .but("Has the few fields that clients ask for. Clients and memory are those of this node."),
     same("memory", -2, PARENT).but("Has only USAGE."),
     same("memory|usage", -3, peeks(strings::memory_usage))
