@@ -20,25 +20,18 @@
 //! The first call starts a thread that looks after the connections of all clients. Any number of threads may wait.
 
 use std::future::{IntoFuture, pending};
-use std::io;
 use std::sync::LazyLock;
 use std::thread;
 
 use tokio::runtime::{Builder, Handle};
 
-#[doc(hidden)]
-pub use crate::compat::blocking::{Bucket, Call, Client, Iter, JsonBucket, StartError};
-
-/// Returns the runtime on which the clients of a program without async run. The first call starts the runtime.
-pub(crate) fn runtime() -> io::Result<&'static Handle> {
-    static RUNTIME: LazyLock<io::Result<Handle>> = LazyLock::new(|| {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        let handle = runtime.handle().clone();
-        thread::Builder::new().name("quorate-client".to_owned()).spawn(move || runtime.block_on(pending::<()>()))?;
-        Ok(handle)
-    });
-    RUNTIME.as_ref().map_err(|error| io::Error::new(error.kind(), error))
-}
+/// The runtime on which the clients of a program without async run.
+static RUNTIME: LazyLock<Handle> = LazyLock::new(|| {
+    let runtime = Builder::new_current_thread().enable_all().build().expect("the system has room for open files");
+    let (handle, thread) = (runtime.handle().clone(), thread::Builder::new().name("quorate-client".to_owned()));
+    thread.spawn(move || runtime.block_on(pending::<()>())).expect("the system has room for a thread");
+    handle
+});
 
 /// Waits for whatever could be awaited.
 pub trait Wait: IntoFuture {
@@ -52,6 +45,6 @@ pub trait Wait: IntoFuture {
 
 impl<F: IntoFuture> Wait for F {
     fn wait(self) -> F::Output {
-        runtime().expect("the system has room for a thread and its open files").block_on(self.into_future())
+        RUNTIME.block_on(self.into_future())
     }
 }

@@ -107,7 +107,6 @@ mod bucket;
 mod builder;
 mod client;
 pub mod cluster;
-mod compat;
 pub mod details;
 mod error;
 mod kv;
@@ -126,8 +125,6 @@ pub use bucket::Bucket;
 pub use builder::ClientBuilder;
 pub use bytes::Bytes;
 pub use client::Client;
-#[doc(hidden)]
-pub use compat::{BucketInfo, Keys, SCAN_CONCURRENCY_MAX};
 pub use error::{ConnectError, Error, FailedSeed, Operation, SeedError, Subject, Unreached, Verb};
 pub use kv::change::{Cas, Change, Changed, Compare, Current, Expect, Expecting, InFull};
 pub use kv::context::{Context, ContextTextError};

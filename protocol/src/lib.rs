@@ -19,7 +19,6 @@ pub mod admission;
 pub mod api;
 pub mod bounded;
 pub mod client;
-mod compat;
 pub mod defect;
 pub mod encoding;
 pub mod ids;

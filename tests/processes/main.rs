@@ -32,7 +32,7 @@
 //! | `cli_more.rs` | the command line when things go wrong |
 //! | `client.rs` | deadlines and retries of the client library |
 //! | `client_api/` | the Rust client: no option is dropped, and every call can be spawned and cancelled |
-//! | `programs.rs` | a program of each release compiles and works |
+//! | `programs.rs` | the examples of the last release's manual compile and work |
 //! | `compare.rs` | a comparison reports what its histories show |
 //! | `story.rs` | the stories end as they are told |
 //! | `sim_check.rs` | the simulator and the checker: verdicts, evidence, repeatability |

@@ -4,7 +4,6 @@
 mod clock;
 mod confirmations;
 mod default_bucket;
-mod exported_types;
 mod fake;
 mod linearizable;
 mod readme;

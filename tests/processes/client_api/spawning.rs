@@ -87,6 +87,7 @@ async fn transactions(kv: &Client, key: &str, others: &[String]) -> Tested {
     let stop = || LogError::from(TransactionError::Aborted);
     let stopped = consumer.run(async |t, _| t.number(key).await.map_err(LogError::from).and(Err(stop()))).await;
     stopped.expect_err("it stops");
+    log.force_trim(log.check_trim(1).await?).await?;
     Ok(log.trim(1).await?)
 }
 
@@ -137,11 +138,11 @@ async fn every_call_runs_in_a_task() -> Tested {
     tokio::spawn(task).await?
 }
 
-/// The sources of the client below a folder, without its old names and its cluster for tests.
+/// The sources of the client below a folder, without its cluster for tests.
 fn sources(folder: &Path) -> String {
     let paths = std::fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path());
     let text = |path: std::path::PathBuf| match path.file_stem().and_then(|it| it.to_str()) {
-        Some("compat" | "testing") => String::new(),
+        Some("testing") => String::new(),
         _ if path.is_dir() => sources(&path),
         _ => std::fs::read_to_string(path).expect("a text"),
     };
