@@ -311,10 +311,12 @@ pub(crate) fn progress_path(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// Whether the first line has a separator or a line end as UTF-16 writes them. Such text may be valid UTF-8 too.
+/// Whether the first line has its separators and its end as UTF-16 writes them. Such text may be valid UTF-8 too.
 fn has_wide_characters(head: &[u8]) -> bool {
-    let end = memchr::memchr(b'\n', head).map_or(head.len(), |at| head.len().min(at + 2));
-    head[..end].as_chunks().0.iter().any(|unit| matches!(unit, [byte, 0] | [0, byte] if b"\t\n\r,;:|".contains(byte)))
+    let end = memchr::memchr(b'\n', head).map_or(head.len(), |at| head.len().min(at + 2 - at % 2));
+    let is_wide = |unit: &[u8]| matches!(unit, [byte, 0] | [0, byte] if b"\t\n\r,;:|".contains(byte));
+    let is_narrow = |unit: &[u8]| !is_wide(unit) && unit.iter().any(|byte| b"\t\n".contains(byte));
+    head[..end].chunks(2).any(is_wide) && !head[..end].chunks(2).any(is_narrow)
 }
 
 #[cfg(test)]

@@ -52,8 +52,6 @@ pub(super) struct Survey {
 /// Why a record may not be what its author meant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 enum Doubt {
-    #[error("the line ends are mixed, so this value ends with a carriage return; --dialect editor drops it")]
-    CarriageReturn,
     #[error("the quotes around a field are stored too, as a dump needs; --dialect spreadsheet drops them")]
     Quotes,
     #[error("a backslash was read as an escape, as a dump needs; --dialect plain keeps it, for JSON and paths")]
@@ -91,6 +89,9 @@ impl Survey {
         let (mut survey, mut hashes) = (Self::default(), Hashes::default());
         let mut records = source.records(FileOffset::default())?;
         while let Some(Placed { end, record }) = records.next().transpose()? {
+            if records.kept_carriage_return && options.dialect.is_none() {
+                return Err(source.wrong(records.cursor.begun, TsvError::MixedLineEnds.into()));
+            }
             let is_edited = source.shape == Shape::Pairs(Dialect::Editor);
             match Doubt::of(&record, &records, &source.shape, options, end.lines == 1) {
                 Some(Doubt::Quotes) if is_edited => {
@@ -254,7 +255,6 @@ impl Doubt {
                     has_two.then_some(Self::DoubledBackslash)
                 }),
             Shape::Pairs(_) if options.dialect.is_some() => None,
-            Shape::Pairs(_) if records.kept_carriage_return => Some(Self::CarriageReturn),
             Shape::Pairs(dialect) => Self::of_pair(record, *dialect, is_first),
         }
     }

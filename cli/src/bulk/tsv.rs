@@ -45,6 +45,8 @@ pub(crate) enum TsvError {
     Quotes,
     #[error("a field has a backslash; write --dialect editor to read it as an escape, or --dialect plain to store it")]
     Backslash,
+    #[error("the line ends are mixed; write --dialect editor to drop each CR, or --dialect dump to store it")]
+    MixedLineEnds,
 }
 
 /// Writes one record, with its line feed, to the end of `line`.

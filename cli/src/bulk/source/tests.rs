@@ -149,7 +149,8 @@ fn a_table_is_read_in_its_dialect() {
 /// 0.1.0 escaped neither a carriage return nor a byte-order mark.
 #[test]
 fn old_dumps_load_unchanged() {
-    gives("a", "{a}\rb\t1\r\n \t\nc\t\"x\ry\"\n", &[("{a}\rb", "1\r"), (" ", ""), ("c", "\"x\ry\"")]);
+    gives("a --dialect dump", "{a}\rb\t1\r\n \t\nc\t\"x\ry\"\n", &[("{a}\rb", "1\r"), (" ", ""), ("c", "\"x\ry\"")]);
+    gives("a", "key\ttext\0\0\0\n", &[("key", "text\0\0\0")]);
     gives("a --dialect dump", "a\0b\0\t1\0\n", &[("a\0b\0", "1\0")]);
     gives("a --dialect dump", "\u{feff}a\t1\r\n", &[("\u{feff}a", "1\r")]);
     gives("a", "\0\0\0\x01\t\0\n", &[("\0\0\0\x01", "\0")]);
@@ -197,6 +198,7 @@ fn a_refusal_names_the_line_and_the_cause() {
         ("a.csv", b"i\0d\0\n\x001\0", "--encoding utf-16le"),
         ("a.tsv", b"\0a\0\t\x001\0\n", "--encoding utf-16be"),
         ("a.tsv", b"8\x04<\x04O\x04\t\0\x18\x042\x04", "--encoding utf-16le"),
+        ("a.tsv", b"a\t1\nb\t2\r\n", ":2: the line ends are mixed"),
         ("a.xlsx", b"PK\x03\x04", "workbook"),
         ("a.csv", b"id,v\n1,\"a\" b \"c\"\n", ":2: text follows the closing quote"),
         ("a.csv", b"id,v\n1,\"a\"\"", ":2: a quote does not end"),
@@ -258,7 +260,6 @@ fn a_number_may_stand_where_the_window_of_a_value_ends() {
 #[test]
 fn what_is_probably_not_meant_brings_a_warning() {
     for (name, text, doubt) in [
-        ("a.tsv", "a\t1\nb\t2\r\n", ":2: the line ends are mixed"),
         ("a.tsv", "a\t\"1\"\n", ":1: the quotes"),
         ("a.tsv", "ID\tname\n1\ta\n", ":1: this looks like a header"),
         ("a.tsv", "p\tC:\\temp\\new\n", "--dialect plain"),
