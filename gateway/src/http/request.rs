@@ -341,6 +341,12 @@ impl ApiRequest {
             let detail = "Content-Encoding is not supported: send the content as it is, or leave the header out";
             return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
         }
+        // The server undoes only `chunked`, so any other coding would be stored as the value.
+        if header(&self.head.headers, "transfer-encoding")
+            .is_some_and(|it| !it.as_bytes().eq_ignore_ascii_case(b"chunked"))
+        {
+            return Err(Problem::invalid("Transfer-Encoding may only be chunked: send the content as it is"));
+        }
         if body.size_hint().lower() > bytes_max as u64 {
             return Err(too_large());
         }

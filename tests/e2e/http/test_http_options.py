@@ -175,3 +175,12 @@ def test_the_parameter_overrides_the_header_and_the_answer_names_the_level(clust
         options = {"headers": {"Quorate-Level": header}, "params": {"level": parameter}}
         assert put(url, "x", **options).headers["Quorate-Level"] == parameter
         assert get(url, **options).headers["Quorate-Level"] == parameter
+
+
+@pytest.mark.parametrize(("coding", "status"), [("chunked", 204), ("gzip, chunked", 400)])
+def test_no_transfer_coding_is_stored_as_the_value(cluster: Cluster, coding: str, status: int):
+    connection = http.client.HTTPConnection("127.0.0.1", cluster.port("http"))
+    connection.request("PUT", f"/v1/kv/default/coded{status}", b"1\r\nx\r\n0\r\n\r\n", {"Transfer-Encoding": coding})
+    assert connection.getresponse().status == status
+    connection.close()
+    assert read(cluster, f"coded{status}").ok == (status == 204)
