@@ -300,6 +300,8 @@ def test_concurrent_updates_that_name_no_level_lose_no_change(cluster):
 def test_an_update_in_a_weak_bucket_needs_no_majority(cluster):
     cluster.create_bucket("weak", "--level", "one")
     with cluster.fault("partition n1|n2,n3"):
+        # A node that noticed the partition only after its end would refuse the next test's requests.
+        eventually(lambda: not any(cluster.is_ready("all", node) for node in (1, 2, 3)))
         for client in CLIENTS:
             with driver(client) as kv:
                 kv("connect", **addresses(cluster, order=[1]))

@@ -54,7 +54,7 @@ def test_a_backup_stores_each_changed_collection_and_restores_it_once(old, new):
     assert redis_of(old)("HSET", "hash", "one", "more") == 1
     changed = old.json("backup", "create", place)["backups"][0]
     assert (changed["keys"], changed["needs"]) == (7, [1]) and changed["stored_bytes"] < full["stored_bytes"]
-    assert (place / "000002.json").read_text().startswith('{"format":2,')
+    assert (place / "000002.json").read_text().startswith('{"format":3,')
     new.do("backup restore backups --backup 1")
     assert contents(new) == before
     assert redis_of(new)("LTRIM", "list", 0, 699) == "OK"  # as if the restore had been interrupted
