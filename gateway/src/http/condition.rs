@@ -41,7 +41,7 @@ impl Condition {
         Ok((if_match.is_some() || if_none_match.is_some()).then_some(Self { if_match, if_none_match }))
     }
 
-    /// The same condition for a compare-and-set, if there is one that needs no read.
+    /// Returns the condition as the expectation of a compare-and-set, or `None` if judging it needs a read.
     pub(super) fn expect(&self) -> Option<Expect> {
         match (&self.if_match, &self.if_none_match) {
             (Some(Tags::Listed(tags)), None) if let [(token, false)] = tags[..] => Some(Expect::Token(token)),
