@@ -6,7 +6,8 @@
 //!
 //! **Rules.**
 //! - *Absorb*: eventual versions that a majority of replicas hold enter the state before the operation is applied,
-//!   which then has seen them. The sequence number grows exactly if that changed anything.
+//!   which then has seen them. The sequence number grows if that changed the values, or anything in a key that has
+//! none.
 //! - *Expire*: values whose time is over leave the state before the operation is applied, by the proposer's clock. The
 //!   sequence number grows if there were any. So two clients whose nodes' clocks differ see one order.
 //! - *Put, delete*: the one live version is the new one; all others were seen, and are replaced. Only a put without a
@@ -368,10 +369,15 @@ impl PaxosState {
     }
 
     /// Merges eventual versions into the state, so that the next operation sees them.
+    ///
+    /// A key whose values stay as they are keeps its version. Otherwise an old tombstone, which only some replicas have
+    /// purged, would make a compare-and-set fail although nobody has written the key. A key without a value gets a new
+    /// version: only that tells a pinned token of a put that was deleted since.
     #[must_use]
     pub fn absorb(&self, eventual: &Siblings, ballot: Ballot) -> Self {
         let mut next = self.clone();
-        if next.siblings.merge(eventual) {
+        if next.siblings.merge(eventual) && !(self.siblings.has_value() && self.siblings.has_values_of(&next.siblings))
+        {
             next.grow(ballot);
         }
         next

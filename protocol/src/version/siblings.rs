@@ -390,6 +390,11 @@ impl Siblings {
         self.live().any(|(_, version)| version.value().is_some()) || self.0.shown().next().is_some()
     }
 
+    /// Whether two sets have the same values, entries and counts. Their tombstones and contexts may differ.
+    pub(crate) fn has_values_of(&self, other: &Self) -> bool {
+        self.value_dots().eq(other.value_dots()) && self.0.places == other.0.places && self.0.paged == other.0.paged
+    }
+
     /// Returns when the first of the set's values expires, in milliseconds since 1970.
     #[must_use]
     pub fn expires_ms(&self) -> Option<u64> {

@@ -252,6 +252,22 @@ fn the_dots_of_a_chain_are_contiguous() {
 }
 
 #[test]
+fn a_tombstone_that_replaces_nothing_changes_the_version_only_of_a_key_without_a_value() {
+    let dot = Dot { actor: Actor::Node { node: NodeId(1), epoch: KeyEpoch(1) }, n: 1 };
+    let version = Version { body: Body::Tombstone, hlc: Hlc(1), op: None, is_blind: false };
+    let deleting = |seen: &Context| Siblings::delta(seen.clone(), dot, version.clone());
+    let keeps_version = |state: &PaxosState, seen: &Context| {
+        let next = state.absorb(&deleting(seen), author(3).ballot);
+        assert!(!next.lacks(&deleting(seen)));
+        next.token() == state.token()
+    };
+    let written = applied(&PaxosState::default(), &Change::Write(Body::Value(bytes("a"))), 1);
+    assert!(keeps_version(&written, &Context::empty()));
+    assert!(!keeps_version(&written, written.siblings.context()));
+    assert!(!keeps_version(&applied(&written, &Change::Write(Body::Tombstone), 2), &Context::empty()));
+}
+
+#[test]
 fn absorbing_nothing_new_changes_nothing() {
     let state = applied(&PaxosState::default(), &Change::Write(Body::Value(bytes("a"))), 1);
     assert_eq!(state.absorb(&Siblings::empty(), author(2).ballot), state);
