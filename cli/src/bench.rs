@@ -29,7 +29,7 @@ use quorate_lab::level::Levels;
 use quorate_lab::rival::RivalError;
 use quorate_lab::workload::{Distribution, Mix, Operation, VALUE_BYTES_MIN, Workload};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
-use quorate_protocol::{Access, InvalidLevel, Level, Scope};
+use quorate_protocol::{Access, InvalidLevel, Level};
 
 use crate::args::globals::{Globals, Output};
 use crate::args::{one_of, rate};
@@ -332,7 +332,7 @@ impl Bench {
             (self.mix.has(Operation::Get) || self.mix.has(Operation::Modify), self.mix.has(Operation::Cas));
         for level in &self.level {
             if reads && level.read == Level::Any {
-                return Err(level.read.base().needed(Access::Read, 1).expect_err("no read is at any").into());
+                return Err(level.read.needed(Access::Read, 1).expect_err("no read is at any").into());
             }
             if compares && level.write != Level::Linearizable {
                 return Err(BenchError::CasLevel { level: *level });
@@ -348,7 +348,7 @@ impl Bench {
             return Ok(());
         }
         for level in &self.level {
-            if level.read.scope() == Scope::Local {
+            if level.read == Level::LocalQuorum {
                 return Err(BenchError::NoRegion);
             }
             level.check_regions(nodes)?;

@@ -13,8 +13,8 @@ use std::path::PathBuf;
 
 use quorate_client::{ConnectError, FailedSeed, LinkError, SeedError, Verb};
 use quorate_config::{ConfigError, ConfigErrors, ReadError};
+use quorate_protocol::Outcome;
 use quorate_protocol::api::failure::Reason;
-use quorate_protocol::{Outcome, Scope};
 use quorate_rpc::hello::HelloError;
 use serde::Serialize;
 
@@ -38,8 +38,8 @@ pub(crate) enum CliError {
     Connect { source: ConnectError, outcome: Option<Outcome> },
 
     /// An operation on the cluster failed. Its own `outcome()` says whether it may have been applied.
-    #[error("{}", .1.named_in(.0))]
-    Client(Box<quorate_client::Error>, Scope),
+    #[error("{0}")]
+    Client(Box<quorate_client::Error>),
 
     /// The configuration file could not be read.
     #[error(transparent)]
@@ -193,7 +193,7 @@ fn has_hung_up(seed: &FailedSeed) -> bool {
 
 impl From<quorate_client::Error> for CliError {
     fn from(error: quorate_client::Error) -> Self {
-        Self::Client(Box::new(error), Scope::Cluster)
+        Self::Client(Box::new(error))
     }
 }
 
@@ -240,7 +240,7 @@ impl CliError {
             Self::Connect { source: ConnectError::NoSeedAnswered { .. }, .. } => Exit::Unavailable,
             Self::Connect { source: ConnectError::NotLetIn { .. }, .. } => Exit::Denied,
             Self::Arguments(_) | Self::Connect { .. } => Exit::Usage,
-            Self::Client(error, _) => exit_of(error),
+            Self::Client(error) => exit_of(error),
             Self::ConfigFile(_) | Self::Config(_) | Self::Unreadable { .. } | Self::Unwritable { .. } => Exit::Usage,
             Self::Server(_) | Self::Runtime { .. } | Self::Interrupted | Self::Stdout { .. } => Exit::Failure,
             Self::Other { exit, .. } => *exit,
@@ -250,7 +250,7 @@ impl CliError {
     /// Returns whether the command's operation may have been applied.
     pub(crate) fn outcome(&self) -> Outcome {
         match self {
-            Self::Client(error, _) => error.outcome(),
+            Self::Client(error) => error.outcome(),
             Self::Connect { outcome, .. } => outcome.unwrap_or(Outcome::NotApplied),
             Self::Arguments(_)
             | Self::ConfigFile(_)
@@ -316,14 +316,14 @@ impl CliError {
         if let Some(help) = self.help() {
             output::note(format_args!("  {help}"));
         }
-        if let Self::Client(error, _) = self {
+        if let Self::Client(error) = self {
             note_operation(error, arguments);
         }
     }
 
     fn fields(&self) -> ErrorFields {
         let operation = match self {
-            Self::Client(error, _) => Some(OperationFields::of(error)),
+            Self::Client(error) => Some(OperationFields::of(error)),
             _ => None,
         };
         let findings = match self {

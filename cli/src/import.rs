@@ -133,7 +133,7 @@ pub(crate) async fn run(command: Import, globals: &Globals) -> Result<Exit, CliE
     let surveys = others.iter().map(|shard| Survey::of(&mut Source::new(shard))).collect::<Result<Vec<_>, _>>()?;
     let is_empty = survey.keys == 0 && surveys.iter().all(|it| it.keys == 0);
     let client = connect(globals, Some(Outcome::NotApplied)).await?;
-    let bucket = client.bucket(command.bucket.as_str()).at(Level::Quorum.into());
+    let bucket = client.bucket(command.bucket.as_str()).at_level(Level::Quorum);
     let holds_keys = bucket.keys().limit(1).count().await? > 0;
     match command.existing {
         Existing::Refuse if holds_keys => return Err(CliError::usage(Refused::NotEmpty(command.bucket))),

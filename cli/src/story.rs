@@ -28,7 +28,7 @@ use judgement::Judged;
 use quorate_checker::Overall;
 use quorate_checker::measure::report::PromiseVerdict;
 use quorate_lab::story::{Story, StoryCluster, StoryError};
-use quorate_protocol::ScopedLevel;
+use quorate_protocol::Level;
 use serde::Serialize;
 
 use crate::args::globals::{Globals, Output};
@@ -72,9 +72,9 @@ enum TellError {
     #[error(
         "the story did not come out as told at {level}, in {tries} tries: {claims}; try again on a less busy machine"
     )]
-    NotAsTold { level: ScopedLevel, tries: u32, claims: String },
+    NotAsTold { level: Level, tries: u32, claims: String },
     #[error("{level} broke its own promise: {words}")]
-    Broken { level: ScopedLevel, words: String },
+    Broken { level: Level, words: String },
 }
 
 impl TellError {
@@ -221,7 +221,7 @@ async fn tell(story: Story, binary: &Path, output: Output) -> Result<Vec<Scene>,
     Ok(scenes)
 }
 
-async fn play(cluster: &mut StoryCluster, level: ScopedLevel) -> Result<Scene, TellError> {
+async fn play(cluster: &mut StoryCluster, level: Level) -> Result<Scene, TellError> {
     let mut tries = 0;
     loop {
         tries += 1;

@@ -24,7 +24,7 @@ use futures::future::{BoxFuture, join_all};
 use quorate_protocol::api::failure::Outcome;
 use quorate_protocol::membership::layout::{BucketSpec, Feed, FeedChange, Layout, LayoutChange, LayoutRefusal};
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{BucketName, ScopedLevel};
+use quorate_protocol::{BucketName, Level};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::Class;
 use quorate_rpc::kv::{LayoutRequest, NotChanged};
@@ -86,8 +86,8 @@ pub struct CreateBucket {
 
 impl CreateBucket {
     /// The level of operations that name none, `quorum` by default.
-    pub fn level(mut self, level: impl Into<ScopedLevel>) -> Self {
-        self.wanted.level = Some(level.into());
+    pub fn level(mut self, level: Level) -> Self {
+        self.wanted.level = Some(level);
         self
     }
 
@@ -213,7 +213,7 @@ impl Request {
 /// changed.
 #[derive(Clone, Copy, Debug, Default)]
 struct Wanted {
-    level: Option<ScopedLevel>,
+    level: Option<Level>,
     replicas: Option<u8>,
     feed: Option<Duration>,
 }
@@ -225,7 +225,7 @@ impl Wanted {
         let new = || BucketSpec::new(layout, name.clone(), WriteMode::default());
         let mut spec = known.map_or_else(new, |known| layout.regions().spec(known));
         if let Some(level) = self.level {
-            (spec.properties.level, spec.scope) = (level.base(), level.scope());
+            spec.set_level(level);
         }
         if let Some(count) = self.replicas {
             (spec.properties.replicas, spec.copies) = (count, None);

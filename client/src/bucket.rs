@@ -10,12 +10,12 @@ use futures::future::BoxFuture;
 use futures::stream::{StreamExt, iter};
 use quorate_protocol::api::collection::Command;
 use quorate_protocol::api::collection::query::{Query, Step};
-use quorate_protocol::{Body, Level, OpId, Scope, ScopedLevel};
+use quorate_protocol::{Body, Level, OpId};
 use quorate_ring::NodeId;
 use serde::Serialize;
 
 use crate::client::Inner;
-use crate::error::{Error, Verb};
+use crate::error::Error;
 use crate::kv::batch;
 use crate::kv::change::{Change, Compare};
 use crate::kv::fate::AskFate;
@@ -83,34 +83,15 @@ impl Bucket {
 
     /// The level of operations made through this value that name none.
     #[must_use]
-    pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
-        self.settings.at_level(level.into());
-        self
-    }
-
-    /// Sets the consistency level of this handle. Like [`at_level`](Self::at_level), but takes a level without a scope.
-    #[must_use]
-    pub fn level(mut self, level: Level) -> Self {
+    pub fn at_level(mut self, level: Level) -> Self {
         self.settings.set_level(level);
         self
     }
 
-    /// Sets the scope: the replicas among which `quorum` needs its majority.
+    /// For gateways: returns the level of this handle if `level` is its [base](Level::base), and otherwise `level`.
+    #[doc(hidden)]
     #[must_use]
-    pub fn scope(mut self, scope: Scope) -> Self {
-        self.settings.set_scope(scope);
-        self
-    }
-
-    /// Sets both the [`level`](Self::level) and the [`scope`](Self::scope) of this handle.
-    #[must_use]
-    pub fn at(self, level: ScopedLevel) -> Self {
-        self.level(level.base()).scope(level.scope())
-    }
-
-    /// A level with the scope that operations through this value have. Receipts and errors name only the level.
-    #[must_use]
-    pub fn scoped(&self, level: Level) -> ScopedLevel {
+    pub fn scoped(&self, level: Level) -> Level {
         let snapshot = self.inner.snapshot.load();
         let info = if snapshot.regions.scopes.is_empty() { None } else { snapshot.bucket(&self.name) };
         self.settings.scoped(level, info.as_deref(), &self.inner)
@@ -129,6 +110,7 @@ impl Bucket {
     }
 
     /// For gateways: see [`Client::stretched`](crate::Client::stretched).
+    #[cfg(feature = "internal")]
     #[doc(hidden)]
     #[must_use]
     pub fn stretched(&self, wait: Duration) -> Duration {
@@ -161,6 +143,7 @@ impl Bucket {
 
     /// For gateways: gives the one write through this handle an operation id that the gateway's client has made, and
     /// marks the write as the first attempt of that operation.
+    #[cfg(feature = "internal")]
     #[doc(hidden)]
     #[must_use]
     pub fn first_attempt(mut self, op: OpId) -> Self {
@@ -170,6 +153,7 @@ impl Bucket {
 
     /// For gateways: gives the one write through this handle an idempotency key, by the owner of its receipt. The
     /// write's operation id must be the one that the idempotency key names in a cluster without receipts.
+    #[cfg(feature = "internal")]
     #[doc(hidden)]
     #[must_use]
     pub fn with_receipt(mut self, owner: quorate_protocol::ClientId) -> Self {
@@ -178,6 +162,7 @@ impl Bucket {
     }
 
     /// For gateways: makes writes linearizable as an idempotency key does, so that a level such as `all` still holds.
+    #[cfg(feature = "internal")]
     #[doc(hidden)]
     #[must_use]
     pub fn raised(mut self) -> Self {
@@ -201,8 +186,8 @@ impl Bucket {
     /// Reads a key at `quorum` in place of `within:T`, for a caller that was notified of a change. A stale read could
     /// lose the change, because no node might report it again.
     pub(crate) fn read_without_bound(&self, key: &[u8]) -> Get {
-        let (get, level) = (self.get(key), self.scoped(self.settings.level.unwrap_or(Level::Quorum)));
-        if level.scope().bound().is_some() { get.at_level(level.base()) } else { get.scope(self.settings.scope) }
+        let get = self.get(key);
+        if self.scoped(Level::Quorum).bound().is_some() { get.at_level(Level::Quorum) } else { get }
     }
 
     /// For gateways: reads a key, and applies `steps` to a copy of its value.
@@ -332,15 +317,17 @@ impl Bucket {
 
     /// For gateways: returns whether a command that [can merge](Command::merges) is run as a merging, eventual write
     /// through this handle.
+    #[cfg(feature = "internal")]
     #[doc(hidden)]
     pub async fn merges_commands(&self) -> Result<bool, Error> {
         let found = self.inner.bucket(&self.name, self.inner.budget(self.settings.deadline)).await;
-        let (snapshot, info) = found.map_err(|reason| self.target("").invalid(Verb::Edit, None, reason))?;
+        let (snapshot, info) = found.map_err(|reason| self.target("").invalid(crate::Verb::Edit, None, reason))?;
         Ok(self.settings.level_of_commands(&info, &snapshot.regions) != Level::Linearizable)
     }
 
     /// For gateways: asks a replica of `key` whether overlapping plain puts leave one value. They do once the upgrade
     /// to 0.1.4 is finalised, which also brings receipts.
+    #[cfg(feature = "internal")]
     #[doc(hidden)]
     pub async fn has_plain_values(&self, key: &[u8]) -> Result<bool, Error> {
         self.target(key).has_receipts(self.inner.budget(self.settings.deadline)).await
@@ -392,25 +379,6 @@ impl Bucket {
         loop {
             let mut transaction = tries.begin();
             let decided = decide.clone()(&mut transaction).await;
-            if tries.end(transaction, decided.is_ok()).await?.is_break() {
-                return decided;
-            }
-        }
-    }
-
-    /// Runs a transaction like [`transact`](Self::transact), but accepts a closure that changes its captured variables.
-    /// If that closure borrows, Rust cannot prove that the future is `Send`, so the future cannot be spawned.
-    ///
-    /// # Errors
-    /// As for [`transact`](Self::transact).
-    pub async fn transaction<T, E: From<TransactionError>>(
-        &self,
-        mut decide: impl AsyncFnMut(&mut Transaction) -> Result<T, E>,
-    ) -> Result<T, E> {
-        let mut tries = Tries::new(self);
-        loop {
-            let mut transaction = tries.begin();
-            let decided = decide(&mut transaction).await;
             if tries.end(transaction, decided.is_ok()).await?.is_break() {
                 return decided;
             }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
+use quorate_protocol::Level;
 use quorate_protocol::admission::users::UserName;
 use quorate_protocol::client::retry::AttemptOptions;
 use quorate_protocol::membership::layout::Regions;
-use quorate_protocol::{Level, ScopedLevel};
 use quorate_ring::{Region, Zone};
 use quorate_rpc::hello::{Class, Welcome};
 use quorate_rpc::kv::{Local, Topology};
@@ -55,7 +55,7 @@ const PASSWORD_TIME: Duration = Duration::from_secs(2);
 pub struct ClientBuilder {
     seeds: Vec<String>,
     cluster: Option<String>,
-    level: Option<ScopedLevel>,
+    level: Option<Level>,
     resolver: Option<Resolver>,
     region: Option<Region>,
     zone: Option<Zone>,
@@ -115,16 +115,9 @@ impl ClientBuilder {
 
     /// The level of operations that name none. By default each bucket's own.
     #[must_use]
-    pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
-        self.level = Some(level.into());
+    pub fn at_level(mut self, level: Level) -> Self {
+        self.level = Some(level);
         self
-    }
-
-    /// Sets the client's default consistency level. Like [`at_level`](Self::at_level), but takes a level without a
-    /// scope.
-    #[must_use]
-    pub fn level(self, level: Level) -> Self {
-        self.at_level(level)
     }
 
     /// Sets the resolver with which every read makes one value of siblings, unless the read's bucket has [another
@@ -136,7 +129,7 @@ impl ClientBuilder {
     }
 
     /// Sets the region in which the client runs. The client asks the replicas in that region first, and
-    /// [`crate::Scope::Local`] refers to those replicas.
+    /// [`Level::LocalQuorum`] refers to those replicas.
     #[must_use]
     pub fn region(mut self, region: Region) -> Self {
         self.region = Some(region);
@@ -305,7 +298,7 @@ impl ClientBuilder {
 
     fn settings(&self) -> Settings {
         let mut settings = Settings::new(self.deadline);
-        self.level.into_iter().for_each(|level| settings.at_level(level));
+        self.level.into_iter().for_each(|level| settings.set_level(level));
         settings.resolver.clone_from(&self.resolver);
         settings
     }

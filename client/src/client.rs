@@ -27,7 +27,7 @@ use quorate_ring::{NodeId, Ring};
 use quorate_rpc::activity::Activity;
 use quorate_rpc::kv::{
     Act, ConfirmRequest, Diagnostics, Doors, LayoutRequest, LinkReport, MoveProgress, NotChanged, PartitionStatus,
-    ScopedDoors, Sibling, Status, Topology,
+    Sibling, Status, Topology,
 };
 use rand::seq::IteratorRandom;
 use tarpc::client::RpcError;
@@ -240,19 +240,11 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// Asks one node where it listens for Redis clients and HTTP. Listeners whose level has a scope are left out.
+    /// Asks one node where it listens for Redis clients and HTTP.
     ///
     /// # Errors
     /// As [`Client::status_of`].
     pub async fn doors_of(&self, node: NodeId) -> Result<Doors, Error> {
-        let ScopedDoors { redis, http } = self.scoped_doors_of(node).await?.for_client_of(ProtocolVersion::V18);
-        let redis = redis.into_iter().map(|(level, address)| (level.map(|level| level.base()), address));
-        Ok(Doors { redis: redis.collect(), http })
-    }
-
-    /// Asks one node where it listens, like [`Client::doors_of`], but includes the listeners whose level has a scope.
-    #[doc(hidden)]
-    pub async fn scoped_doors_of(&self, node: NodeId) -> Result<ScopedDoors, Error> {
         let ask = async |channel: Arc<Channel>, left| channel.calls.doors(call_context(left)).await;
         self.ask(Verb::Status, node, ask).await
     }

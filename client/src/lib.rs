@@ -153,9 +153,7 @@ pub use quorate_protocol::api::staleness::{Staleness, StalenessBound};
 pub use quorate_protocol::client::retry::AttemptOptions;
 pub use quorate_protocol::paxos::state::Inapplicable;
 pub use quorate_protocol::transaction::log::Unreadable;
-pub use quorate_protocol::{
-    Body, BucketProperties, ClientId, Dot, Level, MediaType, OpId, OpIdTextError, Scope, ScopedLevel,
-};
+pub use quorate_protocol::{Body, BucketProperties, ClientId, Dot, Level, MediaType, OpId, OpIdTextError};
 pub use quorate_ring::{NodeId, PartitionId, Region, Zone};
 pub use quorate_rpc::kv::{Doors, Expiry, NotAppliedWhy, PartitionStatus, Sibling, Status, Topology, UnknownWhy};
 pub use quorate_rpc::trace::{InvalidTraceParent, TraceParent};
@@ -172,3 +170,6 @@ pub use types::collection::{Hash, List, Set, SortedSet};
 pub use types::lock::{Lease, Lock, LockError};
 pub use types::typed::streams::{TypedEvent, TypedPage, TypedUpdate};
 pub use types::typed::{JsonBucket, TypedError, TypedRead, UPDATE_TRIES_MAX, Updated};
+
+/// Another name of [`Level`].
+pub type ScopedLevel = Level;

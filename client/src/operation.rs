@@ -19,7 +19,7 @@ use quorate_protocol::client::idempotency;
 use quorate_protocol::client::retry::Nature;
 use quorate_protocol::membership::layout::Regions;
 use quorate_protocol::transaction::votes::KeyName;
-use quorate_protocol::{Access, Attempt, BucketProperties, ClientId, Level, OpId, Scope, ScopedLevel, SealedContext};
+use quorate_protocol::{Access, Attempt, BucketProperties, ClientId, Level, OpId, SealedContext};
 use quorate_ring::{NodeId, PartitionId};
 use tokio::time::timeout_at;
 
@@ -46,12 +46,9 @@ pub(crate) const DEFAULT_BUCKET: &str = "default";
 pub(crate) struct Settings {
     /// The bucket's own level if absent.
     pub(crate) level: Option<Level>,
-    pub(crate) scope: Scope,
-    /// The scope was named in one word with the level, so another level replaces both.
-    is_scope_of_level: bool,
     /// The level that was set before an option made the write linearizable, if that level needs more than consensus
     /// gives.
-    pub(crate) raised_from: Option<ScopedLevel>,
+    pub(crate) raised_from: Option<Level>,
     pub(crate) deadline: Limit,
     pub(crate) session: Option<Session>,
     /// The only node that is asked, if one was named.
@@ -73,8 +70,6 @@ impl Settings {
     pub(crate) fn new(deadline: Limit) -> Self {
         Self {
             level: None,
-            scope: Scope::Cluster,
-            is_scope_of_level: false,
             raised_from: None,
             deadline,
             session: None,
@@ -94,7 +89,7 @@ impl Settings {
 
     /// Returns the settings for the steps of an operation that run at the operation's own level.
     pub(crate) fn at_own_level(&self, budget: Budget) -> Self {
-        Self { level: self.level, scope: self.scope, ..self.linearizable(budget) }
+        Self { level: self.level, ..self.linearizable(budget) }
     }
 
     /// Sets the deadline that the caller has given.
@@ -102,58 +97,43 @@ impl Settings {
         self.deadline = Limit::Given(deadline);
     }
 
-    /// Sets level and scope.
-    pub(crate) fn at_level(&mut self, level: ScopedLevel) {
-        (self.level, self.scope, self.is_scope_of_level) = (Some(level.base()), level.scope(), true);
-        self.raised_from = None;
-    }
-
-    /// Sets the level. A scope that was set by itself stays.
+    /// Sets the level.
     pub(crate) fn set_level(&mut self, level: Level) {
-        if self.is_scope_of_level {
-            self.set_scope(Scope::Cluster);
-        }
         (self.level, self.raised_from) = (Some(level), None);
     }
 
     /// Makes writes linearizable without lowering the level that was named. Consensus waits only for a majority, so a
     /// write at a level such as `all` then also waits until the replicas of that level show it.
     pub(crate) fn raise(&mut self) {
-        let named = ScopedLevel::new(self.level.unwrap_or(Level::Quorum), self.scope);
-        if matches!(named.base(), Level::All | Level::Counts { w: 2.., .. }) || named.scope().is_regional() {
+        let named = self.level.unwrap_or(Level::Quorum);
+        if matches!(named, Level::All | Level::Counts { w: 2.., .. }) || named.is_regional() {
             self.raised_from = Some(named);
         }
         self.level = Some(Level::Linearizable);
     }
 
-    /// Sets the scope, whatever level follows.
-    pub(crate) fn set_scope(&mut self, scope: Scope) {
-        (self.scope, self.is_scope_of_level) = (scope, false);
-    }
-
     /// The level of a command on a collection: `linearizable`, unless the command can merge, and either the caller has
     /// named a level or the bucket's own is weak or local.
     pub(crate) fn level_of_commands(&self, info: &BucketProperties, regions: &Regions) -> Level {
-        let merges = self.scope != Scope::Cluster || regions.level(info).is_weak_or_local();
-        self.level.unwrap_or(if merges { info.level } else { Level::Linearizable })
+        self.level
+            .unwrap_or_else(|| if regions.level(info).is_weak_or_local() { info.level } else { Level::Linearizable })
     }
 
-    /// Returns `level` with the scope of these settings, or with the bucket's scope if neither level nor scope is set.
-    /// [`Scope::Local`] becomes the client's region, if the client has one.
-    pub(crate) fn scoped(&self, level: Level, info: Option<&BucketProperties>, inner: &Inner) -> ScopedLevel {
+    /// Returns the level of these settings, or else of the bucket, if `level` has the same [base](Level::base).
+    /// Otherwise returns the base of `level`. `local_quorum` gets the client's region, if the client has one.
+    pub(crate) fn scoped(&self, level: Level, info: Option<&BucketProperties>, inner: &Inner) -> Level {
         let region = || inner.link_settings.region();
-        let scope = match (self.level, self.scope, info) {
-            (None, Scope::Cluster, Some(info)) => inner.snapshot.load().regions.level_for(info, region).scope(),
-            (_, Scope::Local, _) => region().map_or(Scope::Local, Scope::Region),
-            (_, scope, _) => scope,
-        };
-        ScopedLevel::new(level, scope)
+        level.base().refined(match (self.level, info) {
+            (Some(named), _) => named.in_region(region),
+            (None, Some(info)) => inner.snapshot.load().regions.level_for(info, region),
+            (None, None) => level,
+        })
     }
 
     /// The level to put in a read. None leaves it to the node, which does not know the client's region.
-    pub(crate) fn level_sent(&self, info: &BucketProperties, inner: &Inner) -> Option<ScopedLevel> {
+    pub(crate) fn level_sent(&self, info: &BucketProperties, inner: &Inner) -> Option<Level> {
         let level = self.scoped(self.level.unwrap_or(info.level), Some(info), inner);
-        (self.level.is_some() || level.scope() != Scope::Cluster).then_some(level)
+        (self.level.is_some() || level != level.base()).then_some(level)
     }
 
     /// Attaches a fencing token to writes. Only linearizable writes check it, so this raises the level.
@@ -188,7 +168,9 @@ impl Target {
     /// The operation for an error's text; made only when there is one.
     pub(crate) fn operation(&self, verb: Verb, info: Option<&BucketProperties>, op: Option<OpId>) -> Box<Operation> {
         let subject = Subject::Key(self.key.clone());
-        let operation = operation(verb, subject, &self.bucket, self.settings.level.or(info.map(|info| info.level)));
+        let level = self.settings.level.or(info.map(|info| info.level));
+        let operation =
+            operation(verb, subject, &self.bucket, level.map(|it| self.settings.scoped(it, info, &self.inner)));
         Box::new(Operation { op: op.or(self.sent_before), was_sent_before: self.sent_before.is_some(), ..operation })
     }
 
@@ -252,15 +234,15 @@ impl Target {
         Ok(has_receipts.then_some(named))
     }
 
-    /// The level of the operation: its own, or the bucket's.
+    /// The [base](Level::base) of the operation's level, or of the bucket's.
     pub(crate) fn level(&self, info: &BucketProperties) -> Level {
-        self.settings.level.unwrap_or(info.level)
+        self.settings.level.map_or(info.level, Level::base)
     }
 
     /// The level to put in a request. `linearizable` is always explicit, because retries depend on it.
-    pub(crate) fn level_sent(&self, info: &BucketProperties) -> Option<ScopedLevel> {
+    pub(crate) fn level_sent(&self, info: &BucketProperties) -> Option<Level> {
         let is_linearizable = self.level(info) == Level::Linearizable;
-        if is_linearizable { Some(Level::Linearizable.into()) } else { self.settings.level_sent(info, &self.inner) }
+        if is_linearizable { Some(Level::Linearizable) } else { self.settings.level_sent(info, &self.inner) }
     }
 
     /// Sends a mutation under a new operation id, or retries the mutation under the id of an earlier call. If the key
@@ -312,7 +294,7 @@ impl Target {
     /// Waits until the replicas that a write at `level` needs show a linearizable write that was chosen.
     pub(crate) async fn wait_for_replicas(
         &self,
-        level: ScopedLevel,
+        level: Level,
         (verb, op): (Verb, OpId),
         budget: Budget,
     ) -> Result<(), Error> {
@@ -320,7 +302,7 @@ impl Target {
         let bucket = Bucket { inner: Arc::clone(&self.inner), name: Arc::clone(&self.bucket), settings };
         barrier::until_shown(bucket, &self.key, level, budget).await.map_err(|error| {
             let write =
-                Operation { level: Some(level.base()), was_sent_before: true, ..*self.operation(verb, None, Some(op)) };
+                Operation { level: Some(level), was_sent_before: true, ..*self.operation(verb, None, Some(op)) };
             error.into_unknown_outcome_of(Box::new(write))
         })
     }
@@ -335,7 +317,7 @@ impl Target {
         check_key(&self.key).map_err(|reason| self.invalid(verb, None, reason))?;
         let (snapshot, info) =
             self.inner.bucket(&self.bucket, budget).await.map_err(|reason| self.invalid(verb, None, reason))?;
-        let named = self.settings.raised_from.map(ScopedLevel::base).or(self.settings.level);
+        let named = self.settings.raised_from.or(self.settings.level);
         check_level(named, access, &info).map_err(|reason| self.invalid(verb, Some(&info), reason))?;
         if self.settings.via.is_some_and(|via| !snapshot.links.contains_key(&via)) {
             return Err(Error::UnknownNode { operation: self.operation(verb, Some(&info), None) });
@@ -430,9 +412,9 @@ impl Inner {
         budget: Budget,
     ) -> Driven<R::Reply> {
         self.check_links_soon(budget.started);
-        let (draw, level) = (rand::random(), request.level().unwrap_or(info.level.into()));
+        let (draw, level) = (rand::random(), request.level().unwrap_or(info.level));
         let mut candidates = via.map(|node| vec![snapshot.link(node)]).unwrap_or_else(|| {
-            let (replicas, others) = snapshot.placed(info, partition, level.scope().region());
+            let (replicas, others) = snapshot.placed(info, partition, level.region());
             let now = budget.clock.now();
             if request.wants_ring_order() {
                 routing::in_ring_order(&replicas, others, |link| link.health.standing(now))
@@ -448,7 +430,7 @@ impl Inner {
                 candidates
             }
         });
-        if let Some(region) = level.scope().region() {
+        if let Some(region) = level.region() {
             // A remote coordinator needs the local replicas too, even the replicas that failed lately.
             candidates.sort_by_key(|link| snapshot.regions.of(link.node) != Some(region));
         }

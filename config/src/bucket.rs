@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use quorate_protocol::api::bucket::{BucketName, BucketProperties, InvalidBucket};
 use quorate_protocol::membership::layout::COPIES_DEFAULT;
+use quorate_protocol::membership::layout::Scope;
 use quorate_protocol::membership::layout::{BucketSpec, Regions};
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{BucketId, ScopedLevel, limits};
+use quorate_protocol::{BucketId, limits};
 
 use crate::cluster::Cluster;
 use crate::error::Problem;
@@ -50,7 +51,7 @@ fn read(decoder: &mut Decoder, index: usize, subtable: Subtable, cluster: &Clust
     let (replicas, copies) = replicas::read(&mut table, (cluster.replicas, cluster.copies.as_ref()));
     let write_mode = table.key("write_mode").or(WriteMode::default());
     let default = BucketProperties::new(name, replicas, write_mode);
-    let level = table.key("level").or(ScopedLevel::from(default.level));
+    let level = table.key("level").or(default.level);
     let bucket = BucketProperties {
         level: level.base(),
         siblings_max: table.key("siblings_max").within(1, limits::SIBLINGS_MAX).or(default.siblings_max),
@@ -65,7 +66,7 @@ fn read(decoder: &mut Decoder, index: usize, subtable: Subtable, cluster: &Clust
         check_replicas(&bucket, decoder, index, cluster);
     }
     check(&bucket, decoder, index);
-    BucketSpec { properties: bucket, copies, scope: level.scope() }
+    BucketSpec { properties: bucket, copies, scope: Scope::of(level) }
 }
 
 fn check_replicas(bucket: &BucketProperties, decoder: &mut Decoder, index: usize, cluster: &Cluster) {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use quorate_protocol::{BucketName, Level, ScopedLevel};
+use quorate_protocol::{BucketName, Level};
 
 use crate::address::Address;
 use crate::error::Problem;
@@ -44,7 +44,7 @@ pub struct Listener {
     pub address: Address,
     /// The level of requests that name no level. If absent, the level of the request's bucket applies, but Redis
     /// commands are linearizable unless that level is below `quorum`.
-    pub level: Option<ScopedLevel>,
+    pub level: Option<Level>,
 }
 
 impl Redis {
@@ -91,8 +91,8 @@ fn names_list(name: &str) -> Result<(), Problem> {
 }
 
 /// Refuses `any`: every read that names no level of its own would fail.
-fn can_read(level: Option<ScopedLevel>) -> Result<(), Problem> {
-    if level == Some(Level::Any.into()) { Err(Problem::WriteOnlyListener) } else { Ok(()) }
+fn can_read(level: Option<Level>) -> Result<(), Problem> {
+    if level == Some(Level::Any) { Err(Problem::WriteOnlyListener) } else { Ok(()) }
 }
 
 impl FromStr for Listener {

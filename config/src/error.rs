@@ -280,7 +280,7 @@ fn level_help(error: &InvalidLevel) -> String {
             format!("write one, quorum, all or linearizable, or counts from 1 to {replicas} such as \"r1w{replicas}\"")
         }
         InvalidLevel::WriteOnly => "write one: a bucket's level serves its reads and its writes".to_owned(),
-        InvalidLevel::Unknown { .. } | InvalidLevel::NoRegion | InvalidLevel::Scoped { .. } => {
+        InvalidLevel::Unknown { .. } | InvalidLevel::NoRegion => {
             "write one, quorum, all, linearizable or rXwY such as \"r2w1\"".to_owned()
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use quorate_protocol::api::bucket::Counts;
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{BucketName, ScopedLevel};
+use quorate_protocol::{BucketName, Level};
 use quorate_ring::{NodeId, Region, Zone};
 
 use crate::address::{Address, ClusterId, Secret};
@@ -158,7 +158,7 @@ texts! {
     Address: "a host and a port, in quotes, such as \"127.0.0.1:7400\"",
     ClusterId: "1 to 64 letters, digits, dots, hyphens or underscores, in quotes, such as \"shop-production\"",
     BucketName: "1 to 64 lower-case letters, digits, hyphens or underscores, in quotes, such as \"carts\"",
-    ScopedLevel: "one, quorum, local_quorum, each_quorum, all, linearizable, within:T or rXwY, in quotes, such as \
+    Level: "one, quorum, local_quorum, each_quorum, all, linearizable, within:T or rXwY, in quotes, such as \
         \"quorum\" or \"r2w1\"",
     Counts: "\"linearizable\" or \"merge\"",
     WriteMode: "\"mixed\" or \"lin_only\"",

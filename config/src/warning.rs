@@ -79,7 +79,7 @@ impl Config {
         }
         warnings.extend(self.zone_warning());
         warnings.extend(self.regional_layout().iter().flat_map(|it| it.region_warnings()).map(Warning::Regions));
-        let named = self.redis.listeners.iter().chain(&self.http.listeners).filter_map(|it| it.level?.scope().region());
+        let named = self.redis.listeners.iter().chain(&self.http.listeners).filter_map(|it| it.level?.region());
         warnings.extend(named.filter(|region| !self.regions.names().contains(region)).map(Warning::EmptyRegion));
         warnings
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{Error, Operation, Outcome, Reason, ScopedLevel, Subject, Verb};
+use quorate_client::{Error, Level, Operation, Outcome, Reason, Subject, Verb};
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::client::deadlines::DEFAULT_MICROS;
@@ -16,7 +16,7 @@ pub(crate) struct DirectRead<'a> {
     pub(crate) principal: &'a Principal,
     pub(crate) bucket: BucketId,
     pub(crate) key: &'a Bytes,
-    pub(crate) level: Option<ScopedLevel>,
+    pub(crate) level: Option<Level>,
     /// Whether the read needs only the outline of a collection, without its entries.
     pub(crate) outlines: bool,
     /// See [`ReadRequest::shows_newest`].
@@ -41,11 +41,15 @@ impl DirectRead<'_> {
     fn failed(&self, node: &LocalNode, failure: Failure) -> Error {
         let layout = node.layout();
         let rules = layout.buckets().get(&self.bucket);
+        let region = || node.region();
         let operation = Box::new(Operation {
             verb: Verb::Get,
             subject: Subject::Key(self.key.clone()),
             bucket: rules.map(|it| it.name.to_string()).filter(|name| name != BucketName::DEFAULT),
-            level: self.level.map(ScopedLevel::base).or(rules.map(|it| it.level)),
+            level: self
+                .level
+                .map(|it| it.in_region(region))
+                .or_else(|| Some(layout.regions().level_for(rules?, region))),
             op: None,
             was_sent_before: false,
         });

@@ -35,9 +35,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_client::ScopedLevel;
+use quorate_client::Level;
 use quorate_config::{Config, Listener};
-use quorate_rpc::kv::ScopedDoors;
+use quorate_rpc::kv::Doors;
 use quorate_rpc::net::{self, Network};
 use quorate_server::{Running, ServeError};
 
@@ -58,7 +58,7 @@ pub struct Listeners {
 
 struct Bound {
     socket: Box<dyn net::Listener>,
-    level: Option<ScopedLevel>,
+    level: Option<Level>,
     /// The address that the node advertises for this listener.
     address: String,
 }
@@ -76,8 +76,8 @@ impl Listeners {
     }
 
     /// The addresses that the node reports for its gateways.
-    pub fn addresses(&self) -> ScopedDoors {
-        ScopedDoors {
+    pub fn addresses(&self) -> Doors {
+        Doors {
             redis: self.redis.iter().map(|bound| (bound.level, bound.address.clone())).collect(),
             http: self.http.first().map(|bound| bound.address.clone()),
         }

@@ -174,7 +174,7 @@ impl Teller {
             };
             return self.record(commit.incr(&keys[0], amounts[0]).incr(&keys[1], amounts[1]), keys, did).await;
         }
-        let get = |key| self.bucket.get(key).level(Level::Linearizable).into_future();
+        let get = |key| self.bucket.get(key).at_level(Level::Linearizable).into_future();
         let (mut reads, mut sums) = (Vec::new(), Vec::new());
         for ((key, by), read) in
             keys.iter().zip(amounts).zip(<[_; 2]>::from(tokio::try_join!(get(&keys[0]), get(&keys[1]))?))

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use quorate_checker::level::split_session;
 use quorate_checker::measure::LevelName;
-use quorate_protocol::{Access, InvalidLevel, Level, Scope, ScopedLevel};
+use quorate_protocol::{Access, InvalidLevel, Level};
 use quorate_ring::{NodeId, Region};
 
 use crate::cluster::RegionError;
@@ -15,9 +15,9 @@ use crate::cluster::RegionError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Levels {
     /// The level of reads.
-    pub read: ScopedLevel,
+    pub read: Level,
     /// The level of writes.
-    pub write: ScopedLevel,
+    pub write: Level,
     /// Whether each client has a session, which promises that the client reads its own writes and never sees older data
     /// than before.
     pub session: bool,
@@ -32,52 +32,49 @@ impl Levels {
     /// [`InvalidLevel`] if the text is no level, or names two levels.
     pub fn same(text: &str) -> Result<Self, InvalidLevel> {
         let (level, session) = split_session(text);
-        Ok(Self { session, ..level.parse::<ScopedLevel>()?.into() })
+        Ok(Self { session, ..level.parse::<Level>()?.into() })
     }
 
     /// Refuses a level that reads or writes cannot have, or that is impossible with `replicas` replicas.
     pub fn check(self, replicas: u8) -> Result<(), InvalidLevel> {
-        self.read.base().needed(Access::Read, replicas)?;
-        self.write.base().needed(Access::Write, replicas).map(drop)
+        self.read.needed(Access::Read, replicas)?;
+        self.write.needed(Access::Write, replicas).map(drop)
     }
 
     /// Refuses a level that names a region which contains none of `nodes`.
     pub fn check_regions(self, nodes: &BTreeMap<NodeId, Region>) -> Result<(), RegionError> {
-        let mut named = [self.read, self.write].into_iter().filter_map(|level| level.scope().region());
+        let mut named = [self.read, self.write].into_iter().filter_map(|level| level.region());
         named.try_for_each(|region| RegionError::check(region, nodes))
     }
 
     /// Returns the levels of a client in `region`. `local_quorum` then names the region, as the checker needs.
     #[must_use]
     pub fn in_region(self, region: Option<Region>) -> Self {
-        let [read, write] = [self.read, self.write].map(|level| match (level.scope(), region) {
-            (Scope::Local, Some(region)) => ScopedLevel::new(level.base(), Scope::Region(region)),
-            _ => level,
-        });
+        let [read, write] = [self.read, self.write].map(|level| level.in_region(|| region));
         Self { read, write, ..self }
     }
 
     /// Returns the level at which keys are written before the measurement: the level of writes, or `quorum` if that
     /// level is weaker, so that all levels begin with keys that everybody has.
-    pub fn for_loading(self, replicas: u8) -> ScopedLevel {
+    pub fn for_loading(self, replicas: u8) -> Level {
         let needed = |level: Level| level.needed(Access::Write, replicas).unwrap_or(0);
-        if needed(self.write.base()) >= needed(Level::Quorum) { self.write } else { Level::Quorum.into() }
+        if needed(self.write.base()) >= needed(Level::Quorum) { self.write } else { Level::Quorum }
     }
 
     /// Returns whether, with `replicas` replicas, the quorums overlap, so that a read that begins after an acknowledged
     /// write must show the write.
     pub fn overlaps(self, replicas: u8) -> bool {
-        if self.read.scope().bound().is_some() {
+        if self.read.bound().is_some() {
             return self.write == Level::All;
         }
         let both = [self.read, self.write];
-        if both.iter().any(|level| matches!(level.scope(), Scope::Local | Scope::Region(_))) {
-            let is_one_region = self.read == self.write && self.read.scope().region().is_some();
-            return is_one_region || both.iter().any(|level| *level == Level::All || level.scope() == Scope::Each);
+        if both.iter().any(|level| level.is_local()) {
+            let is_one_region = self.read == self.write && self.read.region().is_some();
+            return is_one_region || both.iter().any(|level| *level == Level::All || *level == Level::EachQuorum);
         }
         // A hint counts for a write at `any`, and overlaps with nothing.
-        let write = self.write.base().needed(Access::Write, replicas).ok().filter(|_| self.write != Level::Any);
-        let read = self.read.base().needed(Access::Read, replicas).ok();
+        let write = self.write.needed(Access::Write, replicas).ok().filter(|_| self.write != Level::Any);
+        let read = self.read.needed(Access::Read, replicas).ok();
         read.zip(write).is_some_and(|(read, write)| u16::from(read) + u16::from(write) > u16::from(replicas))
     }
 
@@ -91,7 +88,7 @@ impl Levels {
     pub fn name_of(self, access: Access) -> String {
         let level = match access {
             Access::Read => self.read,
-            Access::Write if self.write.scope().bound().is_some() => Level::Quorum.into(),
+            Access::Write if self.write.bound().is_some() => Level::Quorum,
             Access::Write => self.write,
         };
         format!("{level}{}", if self.session { SESSION } else { "" })
@@ -100,12 +97,6 @@ impl Levels {
 
 impl From<Level> for Levels {
     fn from(level: Level) -> Self {
-        ScopedLevel::from(level).into()
-    }
-}
-
-impl From<ScopedLevel> for Levels {
-    fn from(level: ScopedLevel) -> Self {
         Self { read: level, write: level, session: false }
     }
 }

@@ -42,7 +42,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_client::{ConnectError, Level, Scope, ScopedLevel};
+use quorate_client::{ConnectError, Level};
 use serde::Serialize;
 
 use crate::cluster::{ClusterError, RegionSpec};
@@ -148,12 +148,12 @@ impl Story {
     }
 
     /// The levels that its schedule is played at, in order.
-    pub fn levels(self) -> Vec<ScopedLevel> {
-        let local = ScopedLevel::new(Level::Quorum, Scope::Local);
+    pub fn levels(self) -> Vec<Level> {
+        let local = Level::LocalQuorum;
         let plain = match self {
-            Self::Distance => return vec![local, Level::Quorum.into(), Level::Linearizable.into()],
+            Self::Distance => return vec![local, Level::Quorum, Level::Linearizable],
             Self::RegionCutOff => return vec![local],
-            Self::BoundedStaleness => return vec![Level::One.into(), "within:2s".parse().expect("a level")],
+            Self::BoundedStaleness => return vec![Level::One, "within:2s".parse().expect("a level")],
             Self::Album => vec![Level::One, Level::Quorum],
             Self::StaleRead => vec![Level::One, Level::Quorum, Level::Linearizable],
             Self::QuorumIsNotEnough | Self::BlindWrite => {
@@ -166,7 +166,7 @@ impl Story {
                 vec![Level::One, Level::Counts { r: 2, w: 2 }, Level::Quorum, Level::All, Level::Linearizable]
             }
         };
-        plain.into_iter().map(ScopedLevel::from).collect()
+        plain.into_iter().collect()
     }
 
     fn regions(self) -> RegionSpec {
@@ -208,7 +208,7 @@ impl StoryCluster {
     /// # Errors
     /// [`StoryError`] when it could not be played to its end. That operations of clients fail is no error: it is on the
     /// record.
-    pub async fn play(&mut self, scoped: ScopedLevel) -> Result<Run, StoryError> {
+    pub async fn play(&mut self, scoped: Level) -> Result<Run, StoryError> {
         let (stage, level) = (&mut self.stage, scoped.base());
         match self.story {
             Story::StaleRead => stale_read::play(stage, level).await,

@@ -27,7 +27,7 @@ use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::transaction::votes::Transaction;
-use quorate_protocol::{BucketId, KeyRecord, ProtocolVersion, ScopedLevel, Siblings, Tick};
+use quorate_protocol::{BucketId, KeyRecord, Level, ProtocolVersion, Siblings, Tick};
 use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch};
 
 use crate::coordinator::operation::{AfterSync, Outgoing, Task};
@@ -385,18 +385,18 @@ pub enum Event<'a, T> {
     Mark(Mark),
 
     /// A client's request that arrived at this tick has ended.
-    Answered(Op, ScopedLevel, Tick, Ending<'a>, &'a Detail<'a>),
+    Answered(Op, Level, Tick, Ending<'a>, &'a Detail<'a>),
     /// A write that arrived at this tick, and that this node forwarded to a replica, has ended. The replica has
     /// reported the write too.
-    Forwarded(Op, ScopedLevel, Tick, Ending<'a>, &'a Detail<'a>),
+    Forwarded(Op, Level, Tick, Ending<'a>, &'a Detail<'a>),
     /// Admission control has refused a request.
     Overloaded,
     /// A client got several siblings of a key.
-    Siblings(ScopedLevel),
+    Siblings(Level),
     /// A read at `within:T` is answered alone, or is about to run at `quorum`.
     Bounded(Staleness),
     /// A page of a scan has this many keys.
-    Scanned(ScopedLevel, usize),
+    Scanned(Level, usize),
     /// A linearizable write has left a collection of this many bytes.
     Collection(usize),
     /// An operation of the coordinator takes a step.

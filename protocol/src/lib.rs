@@ -42,7 +42,6 @@ pub use ids::{Attempt, BootId, BucketId, ClientId, KeyEpoch, OpId, OpIdTextError
 pub use membership::protocol_version::ProtocolVersion;
 pub use options::{Awkward, Options};
 pub use quorum::level::{Access, InvalidLevel, Level};
-pub use quorum::scope::{Scope, ScopedLevel};
 pub use replica::record::KeyRecord;
 pub use version::context::{Actor, Context, Dot};
 pub use version::sealed::SealedContext;

@@ -1,6 +1,6 @@
 //! Quorum replication: how a coordinator runs eventual reads and writes, which need no consensus.
 //!
-//! - [`level`], [`scope`], [`size`] and [`tally`]: consistency levels, their quorums, and the count of replies;
+//! - [`level`], [`size`] and [`tally`]: consistency levels, their quorums, and the count of replies;
 //! - [`mod@write`]: give the write a dot, replicate it, answer when the level is met, keep hints for the other
 //!   replicas;
 //! - [`read`]: ask, merge, answer, and repair stale replicas, before the answer at strict levels and after it
@@ -19,7 +19,6 @@ pub mod read;
 pub mod read_repair;
 pub mod report;
 pub mod route;
-pub mod scope;
 pub mod size;
 pub mod tally;
 pub mod undecided;

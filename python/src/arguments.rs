@@ -8,7 +8,7 @@ use std::time::Duration;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyInt, PyString};
-use quorate_client::{Body, Bytes, Expect, MediaType, ScopedLevel};
+use quorate_client::{Body, Bytes, Expect, Level, MediaType};
 
 use crate::process::PerProcess;
 
@@ -55,7 +55,7 @@ pub(crate) fn encoded(value: Data) -> Data {
 
 /// Raises `ValueError` if the text names no level.
 #[pyfunction]
-pub(crate) fn check_level(level: Parsed<ScopedLevel>) {
+pub(crate) fn check_level(level: Parsed<Level>) {
     let Parsed(_) = level;
 }
 

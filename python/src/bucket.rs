@@ -11,7 +11,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 use quorate_client::{
-    Barrier, Body, Cas, Client, Context, Cursor, LogError, NodeId, OpId, Scan, ScopedLevel, Share, TraceParent,
+    Barrier, Body, Cas, Client, Context, Cursor, Level, LogError, NodeId, OpId, Scan, Share, TraceParent,
     TransactionId, Update,
 };
 
@@ -45,7 +45,7 @@ type Range = (Data, Option<Data>, Option<Data>, bool, Option<u64>);
 pub(crate) struct Bucket {
     connection: Arc<Connection>,
     name: Arc<str>,
-    level: Option<Parsed<ScopedLevel>>,
+    level: Option<Parsed<Level>>,
     timeout: Option<Time>,
     session: Option<Arc<PerProcess<quorate_client::Session>>>,
     fence: Option<Token>,
@@ -89,7 +89,7 @@ impl Bucket {
         Ok(Call::new(async move {
             let bucket = client.await.map_err(|failure| failure.of_unsent_retry(op))?.bucket(&name);
             let bucket = bucket
-                .with(level, |it, level| it.at(level.0))
+                .with(level, |it, level| it.at_level(level.0))
                 .with(timeout, |it, timeout| it.deadline(timeout.0))
                 .with(session, |it, session| it.session(&session))
                 .with(fence, |it, fence| it.fence(fence.0))
@@ -150,7 +150,7 @@ impl Bucket {
     #[pyo3(signature = (level=None, timeout=None, session=None, fence=None, via=None, name=None))]
     fn using(
         &self,
-        level: Option<Parsed<ScopedLevel>>,
+        level: Option<Parsed<Level>>,
         timeout: Option<Time>,
         session: Option<&Session>,
         fence: Option<Token>,
@@ -214,7 +214,7 @@ impl Bucket {
         self.call(|bucket| async move {
             // The read reports an unknown bucket.
             let merges = bucket.merges_commands().await.unwrap_or(true);
-            let bucket = if merges { bucket } else { bucket.level(quorate_client::Level::Linearizable) };
+            let bucket = if merges { bucket } else { bucket.at_level(quorate_client::Level::Linearizable) };
             Ok(Read(bucket.get(key.0).await?))
         })
     }
@@ -413,7 +413,7 @@ impl Bucket {
     fn create(
         &self,
         name: String,
-        level: Option<Parsed<ScopedLevel>>,
+        level: Option<Parsed<Level>>,
         replicas: Option<u8>,
         feed: Option<Time>,
         secret: Option<String>,

@@ -155,7 +155,7 @@ impl Transaction {
         let (sender, tries) = unbounded_channel();
         let task = tokio::spawn(TraceParent::within(TraceParent::current(), async move {
             let each = sender.clone();
-            let ended = bucket.transaction(async move |transaction| serve(transaction, each.clone()).await).await;
+            let ended = bucket.transact(async move |transaction| serve(transaction, each).await).await;
             let _python_may_have_left =
                 sender.send(ended.map(|()| None).map_err(|it| it.without_retry().sent_by(&bucket)));
         }));

@@ -18,7 +18,7 @@ use quorate_protocol::client::watch::polls::Replicas;
 use quorate_protocol::membership::layout::{Group, Layout, LayoutChange, Regions, View};
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{BucketId, BucketProperties, Level, ProtocolVersion, ScopedLevel};
+use quorate_protocol::{BucketId, BucketProperties, Level, ProtocolVersion};
 use quorate_ring::{NodeId, PartitionId, Region, RingEpoch, RingSpec};
 use serde::{Deserialize, Serialize};
 
@@ -264,20 +264,11 @@ pub struct Doors {
     pub http: Option<String>,
 }
 
-/// [`Doors`] whose levels may have scopes. Without any scope, the encoding is the same.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ScopedDoors {
-    /// The addresses for Redis clients, each with its level if it has one.
-    pub redis: Vec<(Option<ScopedLevel>, String)>,
-    /// The address for HTTP and the console.
-    pub http: Option<String>,
-}
-
-impl ScopedDoors {
+impl Doors {
     /// Keeps only the listeners that a caller of this version can decode.
     #[must_use]
     pub fn for_client_of(mut self, version: ProtocolVersion) -> Self {
-        self.redis.retain(|(level, _)| level.is_none_or(|level| level.scope().since() <= version));
+        self.redis.retain(|(level, _)| level.is_none_or(|level| level.since() <= version));
         self
     }
 }
@@ -383,7 +374,7 @@ pub trait KeyValue {
     /// Puts or deletes many keys; answers in their order.
     async fn write_many(writes: Writes) -> Result<Vec<Result<WriteReply, Failure>>, Failure>;
     /// Returns the addresses of the node's gateways.
-    async fn doors() -> ScopedDoors;
+    async fn doors() -> Doors;
     /// Returns the siblings that the node's own replica holds of a key. No other replica is asked, and nothing is
     /// repaired.
     async fn copy(bucket: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure>;

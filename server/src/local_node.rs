@@ -28,7 +28,7 @@ use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::quorum::level::InvalidLevel;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::transaction::listing::{KeyRange, Listing};
-use quorate_protocol::{BucketProperties, ProtocolVersion, Scope, ScopedLevel};
+use quorate_protocol::{BucketProperties, Level, ProtocolVersion};
 use quorate_ring::{NodeId, Region};
 use quorate_rpc::activity::SlowRequest;
 use quorate_rpc::kv::{
@@ -230,10 +230,7 @@ impl LocalNode {
         let region = || layout.regions().of(node.me());
         request.level = match request.level {
             None => layout.buckets().get(&request.bucket).map(|bucket| layout.regions().level_for(bucket, region)),
-            Some(level) if level.scope() == Scope::Local => {
-                Some(ScopedLevel::new(level.base(), region().map_or(Scope::Local, Scope::Region)))
-            }
-            named => named,
+            Some(level) => Some(level.in_region(region)),
         };
         let span = self.is_tracing().then(|| node.env.tracer.of_client(None)).flatten();
         if guard::is_free(principal, layout) {
@@ -358,7 +355,7 @@ impl LocalNode {
     }
 
     /// Returns why this node should get no requests at present, or `None` if the node is ready.
-    pub fn why_not_ready(&self, level: Option<ScopedLevel>) -> Option<String> {
+    pub fn why_not_ready(&self, level: Option<Level>) -> Option<String> {
         self.0.server.why_not_ready(level)
     }
 
@@ -366,7 +363,7 @@ impl LocalNode {
     ///
     /// # Errors
     /// The bucket has too few copies for the level.
-    pub fn why_not_at(&self, bucket: &BucketProperties, level: ScopedLevel) -> Result<Option<String>, InvalidLevel> {
+    pub fn why_not_at(&self, bucket: &BucketProperties, level: Level) -> Result<Option<String>, InvalidLevel> {
         self.0.server.why_not_at(bucket, level)
     }
 
@@ -376,7 +373,7 @@ impl LocalNode {
     }
 
     /// Returns how many partitions of a bucket can be read and written at a level through this node.
-    pub fn available(&self, bucket: &BucketProperties, level: ScopedLevel) -> usize {
+    pub fn available(&self, bucket: &BucketProperties, level: Level) -> usize {
         self.0.server.node.available(bucket, level)
     }
 

@@ -36,10 +36,10 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorate_anti_entropy::MerkleTrees;
 use quorate_node::env::{Ending, Op};
+use quorate_protocol::Level;
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::quorum::ladder::LEVELS;
-use quorate_protocol::{Level, ScopedLevel};
 use quorate_ring::NodeId;
 use quorate_rpc::delay::Delays;
 use quorate_rpc::kv::{PartitionStatus, PeerStatus};
@@ -368,16 +368,14 @@ impl Metrics {
     }
 
     fn begin_at_zero(&self, base: Level) {
-        let (is_read, level) = (base != Level::Any, LevelLabel::of(base.into()));
+        let (is_read, level) = (base != Level::Any, LevelLabel::of(base));
         drop(self.hints_stored.get_or_create(&LevelLabels { level }));
         drop(self.failed.get_or_create(&LevelLabels { level }));
         drop(self.unknown.get_or_create(&LevelLabels { level }));
         let ops: &[Op] = match base {
             Level::Any => &[Op::Put, Op::Delete, Op::Modify],
             Level::Linearizable => &[Op::Get, Op::Scan, Op::Put, Op::Delete, Op::Cas, Op::Modify, Op::Commit],
-            Level::One | Level::Quorum | Level::All | Level::Counts { .. } => {
-                &[Op::Get, Op::Scan, Op::Put, Op::Delete, Op::Modify]
-            }
+            _ => &[Op::Get, Op::Scan, Op::Put, Op::Delete, Op::Modify],
         };
         for op in ops.iter().copied().map(OpLabel) {
             for outcome in op.endings() {
@@ -395,7 +393,7 @@ impl Metrics {
     }
 
     /// Counts an answered request, and records its duration.
-    pub(crate) fn answered(&self, op: Op, level: ScopedLevel, ending: Ending<'_>, took: Duration) {
+    pub(crate) fn answered(&self, op: Op, level: Level, ending: Ending<'_>, took: Duration) {
         let ended = Ended::of(ending);
         if let Ending::Failed(Failure { reason: Reason::Inapplicable { why: Inapplicable::LockLost }, .. }) = ending {
             self.writes_fenced.inc();
@@ -417,17 +415,17 @@ impl Metrics {
     }
 
     /// A read brought a replica up to date.
-    pub(crate) fn repaired(&self, level: ScopedLevel, kind: RepairKind) {
+    pub(crate) fn repaired(&self, level: Level, kind: RepairKind) {
         self.repairs.get_or_create(&RepairLabels { kind, level: LevelLabel::of(level) }).inc();
     }
 
     /// A read found a replica stale.
-    pub(crate) fn stale(&self, level: ScopedLevel) {
+    pub(crate) fn stale(&self, level: Level) {
         self.stale.get_or_create(&LevelLabels { level: LevelLabel::of(level) }).inc();
     }
 
     /// Counts a read that found siblings.
-    pub(crate) fn conflict(&self, level: ScopedLevel) {
+    pub(crate) fn conflict(&self, level: Level) {
         self.conflicts.get_or_create(&LevelLabels { level: LevelLabel::of(level) }).inc();
     }
 
@@ -440,12 +438,12 @@ impl Metrics {
     }
 
     /// Counts the keys of one page of a scan.
-    pub(crate) fn scanned(&self, level: ScopedLevel, keys: usize) {
+    pub(crate) fn scanned(&self, level: Level, keys: usize) {
         self.scanned.get_or_create(&LevelLabels { level: LevelLabel::of(level) }).inc_by(keys as u64);
     }
 
     /// Counts a hint, of a write at `level`, that is on its way to the store.
-    pub(crate) fn hint_stored(&self, level: ScopedLevel) {
+    pub(crate) fn hint_stored(&self, level: Level) {
         self.hints_stored.get_or_create(&LevelLabels { level: LevelLabel::of(level) }).inc();
     }
 

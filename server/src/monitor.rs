@@ -18,7 +18,7 @@ use quorate_node::env::{Detail, Ending, Op};
 use quorate_node::replica::disk_latency;
 use quorate_protocol::admission::users::{Principal, Right};
 use quorate_protocol::api::failure::{Micros, ReplicaStatus};
-use quorate_protocol::{BucketId, ScopedLevel, Siblings, Tick};
+use quorate_protocol::{BucketId, Level, Siblings, Tick};
 use quorate_rpc::activity::{Activity, ShownKey, SlowRequest};
 
 use self::top::Top;
@@ -79,7 +79,7 @@ impl Default for Keys {
 #[derive(Clone, Copy)]
 pub(crate) struct Answered<'a> {
     pub(crate) op: Op,
-    pub(crate) level: ScopedLevel,
+    pub(crate) level: Level,
     pub(crate) begun: Tick,
     pub(crate) micros: u64,
     pub(crate) ending: Ending<'a>,

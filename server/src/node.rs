@@ -17,8 +17,8 @@ use quorate_protocol::api::failure::Reason;
 use quorate_protocol::membership::identity::Directory;
 use quorate_protocol::membership::incarnation::Incarnations;
 use quorate_protocol::quorum::level::InvalidLevel;
-use quorate_protocol::{Access, BootId, BucketProperties, Level, ScopedLevel};
-use quorate_rpc::kv::ScopedDoors;
+use quorate_protocol::{Access, BootId, BucketProperties, Level};
+use quorate_rpc::kv::Doors;
 use quorate_rpc::net::Network;
 use quorate_rpc::proof::PeerKey;
 use quorate_rpc::tls::Tls;
@@ -67,7 +67,7 @@ pub(crate) struct Server {
     /// The settings that the last reload has read, as TOML.
     pub(crate) reloaded: parking_lot::Mutex<Option<String>>,
     /// The addresses of this node's gateways.
-    pub(crate) doors: ScopedDoors,
+    pub(crate) doors: Doors,
     pub(crate) links: Arc<Links>,
     pub(crate) faults: FaultTable,
     /// The open files that the node claimed at its start.
@@ -156,11 +156,11 @@ impl Server {
     }
 
     /// Returns why this node should get no requests, or no requests at `level`. Returns `None` if the node is ready.
-    pub(crate) fn why_not_ready(&self, level: Option<ScopedLevel>) -> Option<String> {
+    pub(crate) fn why_not_ready(&self, level: Option<Level>) -> Option<String> {
         if self.is_leaving.load(Ordering::Relaxed) {
             return Some("stopping".to_owned());
         }
-        let is_served = level.is_some_and(|it| !it.base().is_strict()) && self.node.identity.is_provisional();
+        let is_served = level.is_some_and(|it| !it.is_strict()) && self.node.identity.is_provisional();
         if let Some(refusal) = self.node.identity.refusal().filter(|_| !is_served) {
             return Some(format!("this node {refusal}"));
         }
@@ -180,16 +180,12 @@ impl Server {
     }
 
     /// Returns why this node cannot serve every key of a bucket at a level, or `None` if it can.
-    pub(crate) fn why_not_at(
-        &self,
-        bucket: &BucketProperties,
-        level: ScopedLevel,
-    ) -> Result<Option<String>, InvalidLevel> {
+    pub(crate) fn why_not_at(&self, bucket: &BucketProperties, level: Level) -> Result<Option<String>, InvalidLevel> {
         if level == Level::Any {
             return Ok(None);
         }
         for access in [Access::Read, Access::Write] {
-            level.base().needed(access, bucket.replicas)?;
+            level.needed(access, bucket.replicas)?;
         }
         let (available, all) = (self.node.available(bucket, level), self.node.layout().partitions().count());
         let why = || format!("at {level}, {available} of {all} partitions have enough replicas in reach");

@@ -25,8 +25,8 @@ use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{Defect, Options, ProtocolVersion};
 use quorate_ring::PlacementError;
 use quorate_rpc::admin::Faults;
+use quorate_rpc::kv::Doors;
 use quorate_rpc::kv::NotChanged;
-use quorate_rpc::kv::ScopedDoors;
 use quorate_rpc::net::{Listener, Network, Tcp};
 use quorate_rpc::proof::PeerKey;
 use quorate_rpc::tls::{FileError, Tls};
@@ -97,7 +97,7 @@ pub struct ServeOptions {
     /// so.
     pub defect: Option<Defect>,
     /// The addresses of this process's gateways. Clients can ask for them.
-    pub doors: ScopedDoors,
+    pub doors: Doors,
 }
 
 /// The resources that a node runs on: by default this machine's TCP and clock, and the data directory of the node's

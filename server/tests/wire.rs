@@ -31,6 +31,7 @@ use quorate_protocol::client::watch;
 use quorate_protocol::client::watch::News;
 use quorate_protocol::membership::bootstrap::Presence;
 use quorate_protocol::membership::incarnation::{IncarnationId, Position, Since};
+use quorate_protocol::membership::layout::Scope;
 use quorate_protocol::membership::layout::{
     Clear, ClearRefusal, Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Membership, Rebuild, Site,
     UpgradeBlocker,
@@ -137,7 +138,7 @@ fn write_request() -> WriteRequest {
         ttl_ms: None,
         fence: Some(token()),
         context: WriteContext::Seen(sealed()),
-        level: Some(Level::Counts { r: 2, w: 1 }.into()),
+        level: Some(Level::Counts { r: 2, w: 1 }),
         op: op(),
         attempt: Attempt(1),
         session: None,
@@ -578,7 +579,7 @@ fn the_bytes_of_version_20_are_frozen() {
 
 fn regions(lines: &mut String, finalized: &Layout) {
     use quorate_protocol::membership::layout::{RegionChange, RegionRefusal, Regions};
-    use quorate_protocol::{InvalidLevel, Scope, ScopedLevel};
+    use quorate_protocol::{InvalidLevel, Level};
 
     let (region, copies) = ("eu".parse().expect("a name"), "eu=1".parse().expect("copies"));
     let (bucket, nodes) = (bucket(), [(NodeId(2), region)].into());
@@ -595,8 +596,8 @@ fn regions(lines: &mut String, finalized: &Layout) {
     let changes = [add, RegionChange::Remove { region, is_lost: true }, place, join];
     line(lines, "region changes", &changes.map(LayoutChange::Region));
     line(lines, "region refusals", &(LayoutRefusal::from(RegionRefusal::Unknown(region)), InvalidLevel::NoRegion));
-    let scopes = [Scope::Local, Scope::Region(region), Scope::Each];
-    line(lines, "scoped levels", &scopes.map(|scope| ScopedLevel::new(Level::Quorum, scope)));
+    let scopes = [Level::LocalQuorum, Level::LocalQuorumIn(region), Level::EachQuorum];
+    line(lines, "scoped levels", &scopes);
 }
 
 fn wide_area(lines: &mut String) {

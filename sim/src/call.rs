@@ -14,7 +14,7 @@ use quorate_protocol::paxos::operation::Decision;
 use quorate_protocol::paxos::{Change, Confirmation, Expect, Function, Token};
 use quorate_protocol::transaction::bulk::Source;
 use quorate_protocol::transaction::listing::{KeyRange, Listing};
-use quorate_protocol::{Attempt, Body, BootId, Context, Level, OpId, ScopedLevel, SealedContext, Siblings};
+use quorate_protocol::{Attempt, Body, BootId, Context, Level, OpId, SealedContext, Siblings};
 
 use crate::message::{Address, BUCKET, Key, or};
 
@@ -81,7 +81,7 @@ pub(crate) struct Mutation {
 }
 
 impl Mutation {
-    pub(crate) fn write(self, level: impl Into<ScopedLevel>, body: Body, context: WriteContext) -> WriteRequest {
+    pub(crate) fn write(self, level: Level, body: Body, context: WriteContext) -> WriteRequest {
         let Self { key, op, attempt, session, micros_left, confirmed } = self;
         let (ttl_ms, fence, begin_by, edit) = Default::default();
         WriteRequest {
@@ -91,7 +91,7 @@ impl Mutation {
             ttl_ms,
             fence,
             context,
-            level: Some(level.into()),
+            level: Some(level),
             op,
             attempt,
             session,
@@ -121,11 +121,11 @@ impl Mutation {
 }
 
 impl Request {
-    pub(crate) fn read(key: Key, level: impl Into<ScopedLevel>, seen: Option<SealedContext>, micros_left: u64) -> Self {
+    pub(crate) fn read(key: Key, level: Level, seen: Option<SealedContext>, micros_left: u64) -> Self {
         Self::Read(ReadRequest {
             bucket: BUCKET,
             key: key.name(),
-            level: Some(level.into()),
+            level: Some(level),
             seen,
             micros_left,
             shows_newest: false,
@@ -167,7 +167,7 @@ impl fmt::Display for Call {
 impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (key, at) =
-            (self.key().unwrap_or(Key(0)), |level: &Option<ScopedLevel>| level.expect("clients name their level"));
+            (self.key().unwrap_or(Key(0)), |level: &Option<Level>| level.expect("clients name their level"));
         if let Self::Write(WriteRequest { confirmed, fence, .. })
         | Self::Change(ChangeRequest { confirmed, fence, .. }) = self
         {

@@ -278,7 +278,7 @@ impl Options {
             let is_replaced = |level: &&mut Level| match level {
                 Level::All | Level::Counts { .. } => true,
                 Level::Any | Level::One => *workload == Workload::Counter,
-                Level::Quorum | Level::Linearizable => false,
+                _ => false,
             };
             reads.iter_mut().chain(writes).filter(is_replaced).for_each(|level| *level = Level::Quorum);
         }

@@ -13,7 +13,7 @@ use quorate_checker::history::{
 };
 use quorate_protocol::paxos::{Change, Function, Token};
 use quorate_protocol::version::hlc::Hlc;
-use quorate_protocol::{Attempt, Body, Context, Dot, Level, OpId, ScopedLevel, Siblings, Tick};
+use quorate_protocol::{Attempt, Body, Context, Dot, Level, OpId, Siblings, Tick};
 use quorate_ring::NodeId;
 
 use crate::driver::MintRecord;
@@ -47,7 +47,7 @@ pub(crate) struct Recorder {
     by_op: BTreeMap<OpId, Index>,
     /// Every dot given out, by key.
     pub(crate) dots: BTreeMap<Key, Vec<Given>>,
-    levels: BTreeMap<(ScopedLevel, bool), WordId>,
+    levels: BTreeMap<(Level, bool), WordId>,
     /// Operations whose every copy went with a lost disk.
     pub(crate) lost: BTreeSet<Index>,
     /// Disks that were lost or damaged.
@@ -97,7 +97,7 @@ pub(crate) struct Guarded {
 pub(crate) struct Begun<'a> {
     pub(crate) client: u8,
     pub(crate) key: Key,
-    pub(crate) level: ScopedLevel,
+    pub(crate) level: Level,
     pub(crate) session: bool,
     /// The operation's id and the data that it writes. `None` for a read.
     pub(crate) put: Option<(OpId, Put<'a>)>,
@@ -143,7 +143,7 @@ impl Recorder {
         body.value().map_or(Action::Delete, |value| Action::Write { value: self.value(value) })
     }
 
-    fn level(&mut self, level: ScopedLevel, session: bool) -> WordId {
+    fn level(&mut self, level: Level, session: bool) -> WordId {
         if let Some(word) = self.levels.get(&(level, session)) {
             return *word;
         }
@@ -208,8 +208,8 @@ impl Recorder {
     /// sessions.
     pub(crate) fn read_rolled_back(&mut self, key: Key) {
         let key = self.key(key);
-        for ((_, session), word) in self.levels.clone().into_iter().filter(|((it, _), _)| !it.base().is_strict()) {
-            let weakest = self.level(Level::Any.into(), session);
+        for ((_, session), word) in self.levels.clone().into_iter().filter(|((it, _), _)| !it.is_strict()) {
+            let weakest = self.level(Level::Any, session);
             let open = self.history.operations.iter_mut().filter(|it| it.key == key && it.end.is_none());
             open.filter(|it| it.level == Some(word) && matches!(it.action, Action::Read { .. }))
                 .for_each(|read| read.level = Some(weakest));

@@ -245,7 +245,7 @@ fn read_and_written(world: &mut World, key: Key) -> Option<Violation> {
     let level = if workload.is_linearizable() { Level::Linearizable } else { Level::Quorum };
     let scanner = scanner(world);
     for _ in 0..TRIES {
-        if !try_once(world, scanner, Vec::new(), Intent { key, level: level.into(), what: Doing::Read }) {
+        if !try_once(world, scanner, Vec::new(), Intent { key, level, what: Doing::Read }) {
             continue;
         }
         let update = world.clients.get_mut(&scanner).expect("clients stay").update(key, workload);
@@ -529,9 +529,7 @@ fn scan(world: &mut World) -> Vec<Violation> {
             some => Level::Counts { r: some, w: 1 },
         };
         let scanner = scanner(world);
-        if !(0..TRIES)
-            .any(|_| try_once(world, scanner, Vec::new(), Intent { key, level: level.into(), what: Doing::Read }))
-        {
+        if !(0..TRIES).any(|_| try_once(world, scanner, Vec::new(), Intent { key, level, what: Doing::Read })) {
             violations.push(stuck("scan", key, "read", level));
         }
     }

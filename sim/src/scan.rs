@@ -100,7 +100,7 @@ impl Scanner {
         self.asked += 1;
         let mut range = Range { end: scan.end.clone(), ..Range::default() };
         scan.after.iter().for_each(|last| range.resume(last.clone()));
-        let (level, with_values, keys_max) = (Some(scan.level.into()), scan.with_values, scan.keys_max);
+        let (level, with_values, keys_max) = (Some(scan.level), scan.with_values, scan.keys_max);
         let (bucket, partition, finishes) = (BUCKET, None, false);
         (
             ScanRequest {

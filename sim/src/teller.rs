@@ -164,7 +164,7 @@ impl Teller {
         for _ in 0..SENDINGS_MAX {
             let request = request(attempt);
             if let Request::Write(WriteRequest { edit: Some(edit), level, .. }) = &request
-                && *level != Some(Level::Linearizable.into())
+                && *level != Some(Level::Linearizable)
                 && attempt.is_retry()
                 && !edit.command.is_repeatable()
             {

@@ -43,7 +43,7 @@ fn put_at_all(key: &str, seq: u64) -> WriteRequest {
         ttl_ms: None,
         fence: None,
         context: WriteContext::Concurrent,
-        level: Some(Level::All.into()),
+        level: Some(Level::All),
         op: OpId { client: ClientId(7), lane: 0, seq, issued_ms: 1 },
         attempt: Attempt(0),
         session: None,
@@ -95,13 +95,13 @@ async fn a_coordinator_ends(cluster: Cluster, found: Sometimes) {
     let client = cluster.client().await;
     for moment_ms in moments() {
         let key = format!("k{moment_ms}");
-        let put = client.put(&key, "v").level(Level::Quorum).deadline(DEADLINE);
+        let put = client.put(&key, "v").at_level(Level::Quorum).deadline(DEADLINE);
         let (written, ()) = join(put.into_future(), crash_after(&cluster, N1, moment_ms)).await;
         let written = written.expect("two other nodes are there");
         cluster.restart(N1);
         cluster.until_settled().await;
         for node in NODES {
-            let read = client.bucket("default").via(node).get(&key).level(Level::One).await.expect("it answers");
+            let read = client.bucket("default").via(node).get(&key).at_level(Level::One).await.expect("it answers");
             let [only] = read.siblings() else { panic!("{node} {key}: {:?}", read.siblings()) };
             assert_eq!((&only.value[..], only.op), (&b"v"[..], Some(written.op())), "{node} {key}");
             let by_first = matches!(only.dot.actor, Actor::Node { node: N1, .. });
@@ -134,8 +134,8 @@ async fn longest_wait(client: &Client, first: usize, level: Level) -> Duration {
         let key = format!("{level}{}", (first + step / 2) % 6);
         let answered = match (step % 2, level) {
             (0, Level::Linearizable) => client.incr(key, 1).deadline(DEADLINE).await.map(drop),
-            (0, _) => client.put(key, "v").level(level).deadline(DEADLINE).await.map(drop),
-            _ => client.get(key).level(level).deadline(DEADLINE).await.map(drop),
+            (0, _) => client.put(key, "v").at_level(level).deadline(DEADLINE).await.map(drop),
+            _ => client.get(key).at_level(level).deadline(DEADLINE).await.map(drop),
         };
         answered.unwrap_or_else(|error| panic!("{error}"));
         let now = Instant::now();

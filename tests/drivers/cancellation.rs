@@ -16,7 +16,7 @@ async fn dropped_calls(cluster: Cluster, abandoned: Sometimes) {
     cluster.cut_off(N3);
     let mut answered = Vec::new();
     for patience_ms in 0..PATIENCE_MS_MAX {
-        let put = client.bucket("default").via(N1).put(format!("k{patience_ms}"), "v").level(Level::Quorum);
+        let put = client.bucket("default").via(N1).put(format!("k{patience_ms}"), "v").at_level(Level::Quorum);
         answered.push(timeout(Duration::from_millis(patience_ms), put).await.is_ok());
     }
     let sees_it = async || client.status_of(N1).await.is_ok_and(|status| status.peers.iter().any(|peer| !peer.up));

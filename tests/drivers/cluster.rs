@@ -360,7 +360,7 @@ impl Cluster {
 
     /// What one node's own replica holds of a key. Every node is a home replica of every key.
     pub(crate) async fn held(&self, client: &Client, node: NodeId, key: &str) -> Vec<String> {
-        let read = client.bucket("default").via(node).get(key).level(Level::One).await.expect("the node answers");
+        let read = client.bucket("default").via(node).get(key).at_level(Level::One).await.expect("the node answers");
         read.values().map(|value| String::from_utf8_lossy(value).into_owned()).collect()
     }
 }

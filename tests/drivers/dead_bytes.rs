@@ -30,9 +30,9 @@ fn simulate(test: impl AsyncFnOnce(Cluster) + 'static) {
 /// Leaves a key whose two siblings expire at different times, and an expiring key with a fencing token.
 async fn store_passing(client: &Client, level: Level) {
     for ttl in [TTL, TTL * 2] {
-        client.put("both", LARGE).concurrent().ttl(ttl).level(level).await.expect("the replicas are up");
+        client.put("both", LARGE).concurrent().ttl(ttl).at_level(level).await.expect("the replicas are up");
     }
-    let lock = client.put("lock", "").level(Level::Linearizable).await.expect("a majority is up");
+    let lock = client.put("lock", "").at_level(Level::Linearizable).await.expect("a majority is up");
     let fenced = client.default_bucket().fence(lock.token().expect("it is linearizable"));
     fenced.put("fenced", LARGE).ttl(TTL).await.expect("a majority is up");
 }
@@ -61,8 +61,8 @@ fn a_key_stops_counting_with_its_last_value_although_no_majority_is_up() {
 fn an_expired_value_goes_although_its_key_keeps_a_sibling_or_a_fencing_token() {
     simulate(async |cluster| {
         let (client, operator) = (cluster.client().await, cluster.client_of(Client::builder().operator()).await);
-        client.put("mixed", "1").concurrent().level(Level::All).await.expect("all are up");
-        client.put("mixed", LARGE).concurrent().ttl(TTL).level(Level::All).await.expect("all are up");
+        client.put("mixed", "1").concurrent().at_level(Level::All).await.expect("all are up");
+        client.put("mixed", LARGE).concurrent().ttl(TTL).at_level(Level::All).await.expect("all are up");
         store_passing(&client, Level::All).await;
         cluster.until("two short keys are left", async || stored(&operator).await == "lockmixed1".len() as u64).await;
         assert_eq!(cluster.held(&client, N1, "mixed").await, ["1"]);

@@ -15,7 +15,7 @@ const STEP: Duration = Duration::from_millis(1);
 /// What a put fails with, and how long that takes.
 async fn failed_put(client: &Client, key: &'static str, level: Level) -> (Error, Duration) {
     let begun = Instant::now();
-    let put = client.bucket("default").via(N1).put(key, "new").concurrent().level(level).deadline(DEADLINE);
+    let put = client.bucket("default").via(N1).put(key, "new").concurrent().at_level(level).deadline(DEADLINE);
     (put.await.expect_err("one of three is too few"), begun.elapsed())
 }
 
@@ -35,7 +35,7 @@ async fn replicas_in_a_black_hole(cluster: Cluster) {
         .bucket("default")
         .via(N1)
         .get("k")
-        .level(Level::Quorum)
+        .at_level(Level::Quorum)
         .deadline(DEADLINE)
         .await
         .expect_err("nobody else answers");
@@ -67,12 +67,17 @@ async fn coordinators_in_a_black_hole(cluster: Cluster) {
     let client = cluster.client().await;
     for node in NODES {
         // From now on it has a connection to each.
-        client.bucket("default").via(node).put("k", "old").level(Level::All).await.expect("all are there");
+        client.bucket("default").via(node).put("k", "old").at_level(Level::All).await.expect("all are there");
     }
     NODES.into_iter().for_each(|node| cluster.hold_here(node));
     let begun = Instant::now();
-    let error =
-        client.put("k", "new").concurrent().level(Level::Quorum).deadline(DEADLINE).await.expect_err("nobody answers");
+    let error = client
+        .put("k", "new")
+        .concurrent()
+        .at_level(Level::Quorum)
+        .deadline(DEADLINE)
+        .await
+        .expect_err("nobody answers");
     assert!(begun.elapsed() <= DEADLINE + STEP, "{:?}", begun.elapsed());
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
     NODES.into_iter().for_each(|node| cluster.release_here(node));

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::try_join_all;
-use quorate_client::{Bucket, Client, Items, Level, ScopedLevel, Staleness, Update};
+use quorate_client::{Bucket, Client, Items, Level, Staleness, Update};
 use quorate_gateway::Harness;
 use quorate_protocol::api::snapshot::{Query, Selection, SnapshotId, SnapshotReply, SnapshotRequest};
 
@@ -72,7 +72,7 @@ async fn all_kinds(cluster: &Cluster, meter: &mut Meter) {
     let client = cluster.client_of(Client::builder().zone("z1".parse().expect("a zone")).hedging(false)).await;
     let bucket = client.default_bucket().deadline(Duration::from_secs(20));
     let pairs = (0..KEYS).map(|number| (key(number), vec![7; 100]));
-    assert!(bucket.clone().level(Level::All).write_many(pairs).await.iter().all(Result::is_ok));
+    assert!(bucket.clone().at_level(Level::All).write_many(pairs).await.iter().all(Result::is_ok));
     points(&bucket, meter).await;
     until_quiet().await;
     scans(&bucket, meter).await;
@@ -86,7 +86,7 @@ async fn all_kinds(cluster: &Cluster, meter: &mut Meter) {
 async fn points(bucket: &Bucket, meter: &mut Meter) {
     for (kind, level) in [("get at one", Level::One), ("get", Level::Quorum)] {
         meter
-            .measure(kind, TIMES, async |number| drop(bucket.get(key(number)).level(level).await.expect("read")))
+            .measure(kind, TIMES, async |number| drop(bucket.get(key(number)).at_level(level).await.expect("read")))
             .await;
     }
     let put = async |number| drop(bucket.put(key(number), vec![8; 100]).await.expect("written"));
@@ -95,7 +95,7 @@ async fn points(bucket: &Bucket, meter: &mut Meter) {
         .measure("increment", TIMES, async |number| _ = bucket.incr(format!("n:{number}"), 1).await.expect("added"))
         .await;
     let counter =
-        async |number| drop(bucket.get(format!("n:{number}")).level(Level::Linearizable).await.expect("read"));
+        async |number| drop(bucket.get(format!("n:{number}")).at_level(Level::Linearizable).await.expect("read"));
     meter.measure("linearizable get", TIMES, counter).await;
     let transfer = async |number| {
         bucket.commit().incr(format!("from:{number}"), -1).incr(format!("to:{number}"), 1).await.expect("committed");
@@ -110,7 +110,7 @@ async fn scans(bucket: &Bucket, meter: &mut Meter) {
     meter.measure("scan of 1,000", 3, async |number| expect(1_000, from(number).limit(1_000).stream()).await).await;
     let back = |number: u32| bucket.scan().prefix("user:").before(key(KEYS - 500 * number)).reverse().limit(1_000);
     meter.measure("scan of 1,000, backwards", 3, async |number| expect(1_000, back(number).stream()).await).await;
-    let at_one = async |number| expect(1_000, from(number).level(Level::One).limit(1_000).stream()).await;
+    let at_one = async |number| expect(1_000, from(number).at_level(Level::One).limit(1_000).stream()).await;
     meter.measure("scan of 1,000 at one", 3, at_one).await;
     let ten = async |number: u32| expect(10, bucket.scan().prefix(format!("user:01{number:02}")).stream()).await;
     meter.measure("scan of a prefix of 10", 10, ten).await;
@@ -247,7 +247,7 @@ async fn feed(cluster: &Cluster, client: &Client, bucket: &Bucket, meter: &mut M
     }
     until_quiet().await;
     meter.measure("put and its page of the feed", 10, consume).await;
-    let (within, key) = ("within:2s".parse::<ScopedLevel>().expect("a level"), key(1));
+    let (within, key) = ("within:2s".parse::<Level>().expect("a level"), key(1));
     let is_alone = async || {
         let read = bucket.clone().via(N1).get(&key).at_level(within).await.expect("read");
         matches!(read.staleness(), Some(Staleness::Local { .. }))

@@ -116,7 +116,7 @@ impl Month {
     fn is_served(&self, layout: &Layout, bucket: &str, key: &str) -> bool {
         let bucket = layout.buckets().values().find(|it| it.name.as_str() == bucket).expect("it was created");
         let group = layout.group(bucket, layout.partitions().of_key(key.as_bytes()));
-        layout.is_served(group, Level::Quorum.into(), |one, other| [one, other].iter().all(|it| self.live.contains(it)))
+        layout.is_served(group, Level::Quorum, |one, other| [one, other].iter().all(|it| self.live.contains(it)))
     }
 
     /// Writes lasting keys and sessions. Each write to a partition that is served must succeed.

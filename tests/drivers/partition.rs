@@ -10,13 +10,13 @@ async fn a_cut_and_its_end(cluster: Cluster) {
     let client = cluster.client().await;
     let mut seen = Vec::new();
     for key in 0..KEYS {
-        seen.push(client.put(format!("k{key}"), "old").level(Level::All).await.expect("all are there"));
+        seen.push(client.put(format!("k{key}"), "old").at_level(Level::All).await.expect("all are there"));
     }
     cluster.cut_off(N3);
     for (key, seen) in seen.iter().enumerate() {
-        let put = client.put(format!("k{key}"), "new").context(seen.context()).level(Level::Quorum);
+        let put = client.put(format!("k{key}"), "new").context(seen.context()).at_level(Level::Quorum);
         put.await.expect("two of three are left");
-        let read = client.get(format!("k{key}")).level(Level::Quorum).await.expect("two of three are left");
+        let read = client.get(format!("k{key}")).at_level(Level::Quorum).await.expect("two of three are left");
         assert_eq!(read.single().expect("one value").expect("a value"), "new");
     }
     let kept = async |node| {

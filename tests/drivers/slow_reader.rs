@@ -24,7 +24,7 @@ fn read() -> ReadRequest {
     ReadRequest {
         bucket: BucketId(0),
         key: "large".into(),
-        level: Some(Level::One.into()),
+        level: Some(Level::One),
         seen: None,
         micros_left: 60_000_000,
         shows_newest: false,
@@ -39,7 +39,7 @@ fn metric(metrics: &str, name: &str) -> usize {
 
 async fn a_slow_reader(cluster: Cluster) {
     let client = cluster.client().await;
-    client.put("large", vec![b'v'; VALUE_BYTES_MAX]).level(Level::All).await.expect("all are there");
+    client.put("large", vec![b'v'; VALUE_BYTES_MAX]).at_level(Level::All).await.expect("all are there");
     let mut slow: Unread = framed(cluster.greeted(N1).await);
     for id in 0..REQUESTS {
         slow.feed(asks(id, read())).await.expect("the node reads");
@@ -55,8 +55,8 @@ async fn a_slow_reader(cluster: Cluster) {
 
     let begun = Instant::now();
     let near = client.bucket("default").via(N1);
-    near.put("small", "v").level(Level::Quorum).await.expect("others are served");
-    near.get("large").level(Level::Quorum).await.expect("others are served");
+    near.put("small", "v").at_level(Level::Quorum).await.expect("others are served");
+    near.get("large").at_level(Level::Quorum).await.expect("others are served");
     assert!(begun.elapsed() < Duration::from_millis(300), "{:?}", begun.elapsed());
 
     for _ in 0..REQUESTS {

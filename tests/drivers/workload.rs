@@ -88,7 +88,7 @@ impl Recorder {
         let bucket = client.bucket("default");
         let bucket = via.map_or(bucket.clone(), |node| bucket.via(node));
         let call = self.call(process, key, level, |_| (Action::Read { seen: None }, Detail::default()));
-        let read = bucket.get(key).level(level).deadline(DEADLINE).await;
+        let read = bucket.get(key).at_level(level).deadline(DEADLINE).await;
         if let Ok(read) = &read {
             let seen = match self.values(read).as_slice() {
                 [] => Seen::Absent,
@@ -110,7 +110,7 @@ impl Recorder {
         };
         let call = self.call(process, key, Level::Quorum, write);
         let put =
-            client.put(key, value.to_owned()).context(read.context()).level(Level::Quorum).deadline(DEADLINE).await;
+            client.put(key, value.to_owned()).context(read.context()).at_level(Level::Quorum).deadline(DEADLINE).await;
         let outcome = put.map_or_else(|error| outcome(&error), |_| Outcome::Ok);
         self.returned(call, outcome);
         outcome
@@ -174,7 +174,7 @@ async fn a_load_and_its_verdict(cluster: Cluster, seed: u64, [doubts, busy]: [So
     let client = cluster.client().await;
     for key in (0..KEYS).map(|key| format!("k{key}")) {
         // A connection that has stalled may not have been missed yet, so all being up does not say that all answer.
-        let is_repaired = async || client.get(&key).level(Level::All).await.is_ok();
+        let is_repaired = async || client.get(&key).at_level(Level::All).await.is_ok();
         cluster.until("a read at all replicas has repaired what it met", is_repaired).await;
     }
     let quiet = recorder.now();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_client::{BucketError, BucketProblem, Client, Level, Outcome, ScopedLevel};
+use quorate_client::{BucketError, BucketProblem, Client, Level, Outcome};
 use quorate_lab::cluster::ClusterSpec;
 use serde_json::Value;
 
@@ -41,7 +41,7 @@ async fn a_created_bucket_works_at_once_and_only_named_settings_must_match() {
     for again in [create().feed(HOUR), create(), create().replicas(3), kv.create_bucket("orders")] {
         again.await.expect("it exists with these settings");
     }
-    let bounded: ScopedLevel = "within:2s".parse().expect("a level");
+    let bounded: Level = "within:2s".parse().expect("a level");
     for other in [create().level(Level::One), create().level(bounded), create().replicas(2), create().feed(2 * HOUR)] {
         assert!(matches!(refusal(other.await), BucketProblem::Exists));
     }

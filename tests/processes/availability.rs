@@ -187,18 +187,22 @@ async fn a_client_reads_at_one_although_two_of_three_nodes_are_stopped() {
     let mut cluster = TestCluster::start(spec(3)).await;
     let kv = cluster.connect(Client::builder().deadline(PATIENCE)).await;
     for key in 0..10 {
-        kv.put(format!("k{key}"), "v").level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
+        kv.put(format!("k{key}"), "v").at_level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
     }
     cluster.stop(N2).await;
     cluster.stop(N3).await;
     for key in 0..10 {
-        let read = kv.get(format!("k{key}")).level(Level::One).await.unwrap_or_else(|error| panic!("{error}"));
+        let read = kv.get(format!("k{key}")).at_level(Level::One).await.unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(read.receipt().coordinator, N1, "{:?}", read.receipt());
         assert_eq!(read.single().expect("one value").as_deref(), Some(&b"v"[..]));
     }
     let asked = Instant::now();
-    let failed =
-        kv.get("k0").level(Level::Quorum).deadline(Duration::from_secs(3)).await.expect_err("two of three are stopped");
+    let failed = kv
+        .get("k0")
+        .at_level(Level::Quorum)
+        .deadline(Duration::from_secs(3))
+        .await
+        .expect_err("two of three are stopped");
     assert!(asked.elapsed() < Duration::from_secs(3) + BUSY, "its deadline was 3s, it took {:?}", asked.elapsed());
     let text = failed.to_string();
     assert!(text.contains("n2") && text.contains("n3"), "{text}");
@@ -208,7 +212,7 @@ async fn a_client_reads_at_one_although_two_of_three_nodes_are_stopped() {
 async fn with_two_of_three_nodes_dead_quorum_is_refused_at_once_by_name() {
     let mut cluster = TestCluster::start(spec(3)).await;
     let kv = cluster.client().await;
-    kv.put("k", "before").level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
+    kv.put("k", "before").at_level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
     for node in [N2, N3] {
         cluster.kill(node).unwrap_or_else(|error| panic!("{error}"));
         cluster.until_sees(N1, node, false).await;
@@ -293,12 +297,12 @@ async fn any_is_acknowledged_by_a_hint_alone_and_the_write_arrives_when_its_home
     kill_all(&mut cluster, &homes, &others).await;
     let refused = kv
         .put("cart", "never")
-        .level(Level::One)
+        .at_level(Level::One)
         .deadline(Duration::from_secs(1))
         .await
         .expect_err("all homes are dead");
     assert_eq!(refused.outcome(), Outcome::NotApplied, "hints count at any only: {refused}");
-    let written = kv.put("cart", "milk").level(Level::Any).await.unwrap_or_else(|error| panic!("{error}"));
+    let written = kv.put("cart", "milk").at_level(Level::Any).await.unwrap_or_else(|error| panic!("{error}"));
     assert!(written.receipt().hint_only && others.contains(&written.receipt().coordinator), "{:?}", written.receipt());
 
     for home in &homes {
@@ -373,7 +377,7 @@ async fn a_wrong_clock_costs_no_linearizable_write_while_it_is_wrong_nor_afterwa
         for node in [N1, N2, N3] {
             let bucket = kv.default_bucket().via(node);
             let written = bucket.incr("n", 1).await.map(|_count| ());
-            let read = bucket.get("n").level(Level::Linearizable).await.map(|_read| ());
+            let read = bucket.get("n").at_level(Level::Linearizable).await.map(|_read| ());
             written
                 .and(read)
                 .unwrap_or_else(|error| panic!("through {node}, the clock of n1 being off by {skew_ms}ms: {error}"));

@@ -70,12 +70,12 @@ async fn a_bucket_gets_more_copies_of_its_keys_while_they_are_in_use() {
     let key = |at: u32| format!("cart:{at}");
     for at in 0..100 {
         let level = if at % 2 == 0 { Level::One } else { Level::Quorum };
-        carts.clone().level(level).put(key(at), "milk").await.unwrap_or_else(|error| panic!("{error}"));
+        carts.clone().at_level(level).put(key(at), "milk").await.unwrap_or_else(|error| panic!("{error}"));
     }
     for copies in ["3", "2"] {
         cluster.cli(&["bucket", "set", "carts", "--replicas", copies]).await.exits(0);
         let moved = async || {
-            let changed = carts.clone().level(Level::Linearizable).put(key(100), copies).await;
+            let changed = carts.clone().at_level(Level::Linearizable).put(key(100), copies).await;
             changed.unwrap_or_else(|error| panic!("{copies} copies: {error}"));
             let dumped = cluster.cli(&["dump", "--bucket", "carts"]).await.exits(0);
             assert_eq!(dumped.text().matches("milk").count(), 100, "new homes have nothing yet: {dumped}");
@@ -85,7 +85,7 @@ async fn a_bucket_gets_more_copies_of_its_keys_while_they_are_in_use() {
         // waits for: all partitions of the bucket have been compared and have moved
         eventually("the copies are there", moved).await;
         for at in 0..100 {
-            let read = carts.clone().level(Level::All).get(key(at)).await.unwrap_or_else(|error| panic!("{error}"));
+            let read = carts.clone().at_level(Level::All).get(key(at)).await.unwrap_or_else(|error| panic!("{error}"));
             let answers = read.receipt().replicas.iter().filter(|report| report.status == ReplicaStatus::Answered);
             assert_eq!(answers.count().to_string(), copies, "{at}: {read:?}");
             assert!(read.single().is_ok_and(|value| value.is_some()), "{at}");
@@ -103,7 +103,7 @@ async fn a_node_that_was_down_learns_of_a_bucket_and_an_edited_file_changes_noth
     let mut config = OpenOptions::new().append(true).open(config).expect("it is there");
     config.write_all(b"\n[[bucket]]\nname = \"orders\"\nlevel = \"one\"\n").expect("written");
     cluster.restart(N3).await.unwrap_or_else(|error| panic!("{error}"));
-    let written = cluster.client().await.bucket("carts").via(N3).level(Level::All).put("7", "milk").await;
+    let written = cluster.client().await.bucket("carts").via(N3).at_level(Level::All).put("7", "milk").await;
     written.unwrap_or_else(|error| panic!("{error}"));
     let log = cluster.log(N3);
     assert!(log.contains("quorate bucket create orders --replicas 3 --write-mode mixed --level one"), "{log}");

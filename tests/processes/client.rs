@@ -17,7 +17,7 @@ async fn an_operation_ends_by_its_deadline_when_nobody_answers() {
     const DEADLINE: Duration = Duration::from_millis(800);
     let mut cluster = TestCluster::start(spec(3)).await;
     let kv = cluster.connect(Client::builder().deadline(DEADLINE)).await;
-    kv.put("k", "before").level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
+    kv.put("k", "before").at_level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
     for node in [N1, N2, N3] {
         cluster.stop(node).await;
     }
@@ -46,7 +46,7 @@ async fn add_siblings(kv: Client, writer: usize, acknowledged: Arc<AtomicUsize>)
     let mut puts = Vec::new();
     for number in 0..40 {
         let (key, value) = (format!("k{}", number % 20), format!("{writer}-{number}"));
-        let put = kv.bucket("wide").put(&key, value.clone()).concurrent().level(Level::Quorum).deadline(PATIENCE);
+        let put = kv.bucket("wide").put(&key, value.clone()).concurrent().at_level(Level::Quorum).deadline(PATIENCE);
         let written = put.await.unwrap_or_else(|error| panic!("{error}"));
         acknowledged.fetch_add(1, Ordering::Relaxed);
         puts.push(Acknowledged { key, value, op: written.op() });
@@ -77,7 +77,7 @@ async fn retries_after_a_coordinator_was_killed_apply_nothing_twice() {
         expected.entry(&put.key).or_default().insert((put.value.clone(), put.op));
     }
     for (key, expected) in expected {
-        let read = kv.bucket("wide").get(key).level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
+        let read = kv.bucket("wide").get(key).at_level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
         let found: Vec<(String, OpId)> = read
             .siblings()
             .iter()
@@ -96,7 +96,7 @@ async fn retries_after_a_coordinator_was_killed_apply_nothing_twice() {
 #[tokio::test]
 async fn a_write_sent_again_by_its_name_is_found_and_never_overwrites_what_replaced_it() {
     let cluster = TestCluster::start(spec(3)).await;
-    let kv = cluster.client().await.default_bucket().level(Level::All);
+    let kv = cluster.client().await.default_bucket().at_level(Level::All);
     let first = kv.put("k", "first").await.unwrap_or_else(|error| panic!("{error}"));
     for _ in 0..3 {
         let again = kv.put("k", "first").op_id(first.op()).await.unwrap_or_else(|error| panic!("{error}"));
@@ -118,7 +118,7 @@ async fn a_write_sent_again_by_its_name_is_found_and_never_overwrites_what_repla
 async fn updates_of_a_typed_bucket_at_the_same_time_lose_nothing() {
     let cluster = TestCluster::start(spec(3)).await;
     let kv = cluster.client().await;
-    let carts = kv.default_bucket().level(Level::Quorum).json::<BTreeSet<u32>>().resolve_with(|a, b| &a | &b);
+    let carts = kv.default_bucket().at_level(Level::Quorum).json::<BTreeSet<u32>>().resolve_with(|a, b| &a | &b);
     let mut updates = JoinSet::new();
     for item in 0..12 {
         let carts = carts.clone();
@@ -143,7 +143,7 @@ async fn a_client_needs_one_living_seed_and_learns_the_others() {
     let mut cluster = TestCluster::start(spec(3)).await;
     cluster.kill(N1).expect("n1 runs");
     let kv = cluster.client().await;
-    kv.put("k", "v").level(Level::Quorum).await.unwrap_or_else(|error| panic!("{error}"));
+    kv.put("k", "v").at_level(Level::Quorum).await.unwrap_or_else(|error| panic!("{error}"));
     let only_n2 = Client::builder()
         .seeds(cluster.address(N2))
         .deadline(PATIENCE)
@@ -153,7 +153,7 @@ async fn a_client_needs_one_living_seed_and_learns_the_others() {
     cluster.restart(N1).await.unwrap_or_else(|error| panic!("{error}"));
     cluster.kill(N2).expect("n2 runs");
     let read =
-        only_n2.get("k").level(Level::Quorum).await.unwrap_or_else(|error| panic!("its only seed is dead: {error}"));
+        only_n2.get("k").at_level(Level::Quorum).await.unwrap_or_else(|error| panic!("its only seed is dead: {error}"));
     assert_eq!(read.single().expect("one value").as_deref(), Some(&b"v"[..]));
 
     let refused = Client::connect(cluster.address(N2)).await.expect_err("nobody listens there");

@@ -14,24 +14,24 @@ async fn each_kind_answers_alike_at_quorum_and_at_linearizable() -> Result<(), E
     let kv = cluster.client().await;
     let text = |text: &'static str| Bytes::from(text);
     for level in [Level::Quorum, Level::Linearizable] {
-        let hash = kv.hash(format!("{level}:hash")).level(level);
+        let hash = kv.hash(format!("{level}:hash")).at_level(level);
         assert_eq!((hash.set("milk", 1).await?, hash.set("milk", 2).await?), (true, false));
         assert_eq!((hash.set_many([("tea", "1"), ("jam", "1")]).await?, hash.remove("jam").await?), (2, true));
         assert_eq!((hash.get("milk").await?, hash.all().await?.len()), (Some(text("2")), 2));
         assert_eq!((hash.incr("milk", 3).await?, hash.set_if_absent("tea", 9).await?), (5, false));
 
-        let set = kv.set(format!("{level}:set")).level(level);
+        let set = kv.set(format!("{level}:set")).at_level(level);
         assert_eq!((set.add("a").await?, set.add_many(["a", "b"]).await?, set.remove("a").await?), (true, 1, true));
         assert_eq!((set.contains("a").await?, set.members().await?), (false, [text("b")].into()));
         assert_eq!((set.pop().await?, set.pop().await?), (Some(text("b")), None));
 
-        let scores = kv.sorted_set(format!("{level}:scores")).level(level);
+        let scores = kv.sorted_set(format!("{level}:scores")).at_level(level);
         assert_eq!((scores.add("ann", 2.5).await?, scores.add("bob", 1.0).await?), (true, true));
         assert_eq!(scores.range(0, -1).await?, [(text("bob"), 1.0), (text("ann"), 2.5)]);
         assert_eq!((scores.score("ann").await?, scores.incr("bob", 2.0).await?), (Some(2.5), 3.0));
         assert_eq!(scores.pop(End::Back).await?, Some((text("bob"), 3.0)));
 
-        let list = kv.list(format!("{level}:list")).level(level);
+        let list = kv.list(format!("{level}:list")).at_level(level);
         for (end, value) in [(End::Back, "b"), (End::Back, "c"), (End::Front, "a")] {
             list.push(end, value).await?;
         }
@@ -40,7 +40,7 @@ async fn each_kind_answers_alike_at_quorum_and_at_linearizable() -> Result<(), E
         list.set(0, "z").await?;
         assert_eq!(list.pop(End::Front).await?, Some(text("z")));
 
-        let refused = kv.set(format!("{level}:hash")).level(level).add("a").await.expect_err("it is a hash");
+        let refused = kv.set(format!("{level}:hash")).at_level(level).add("a").await.expect_err("it is a hash");
         assert_eq!(refused.reason(), Some(&Reason::Inapplicable { why: Inapplicable::WrongType }));
     }
     Ok(())
@@ -54,7 +54,7 @@ async fn a_sorted_set_in_pages_is_read_by_rank_score_and_name() -> Result<(), Er
     for some in players.chunks(500) {
         board.add_many(some.to_vec()).await?;
     }
-    for board in [board.clone(), board.level(Level::Linearizable)] {
+    for board in [board.clone(), board.at_level(Level::Linearizable)] {
         assert_eq!((board.len().await?, board.score("0007").await?), (5_000, Some(-7.0)));
         assert_eq!(
             (board.rank(End::Back, "0007").await?, board.rank(End::Front, "0007").await?),
@@ -81,7 +81,7 @@ async fn a_large_hash_is_no_value_and_its_stream_outlives_each_node() -> Result<
     let kv = cluster.client().await;
     let fields: Vec<_> = large_values().into_iter().map(|value| (value.slice(..1), value)).collect();
     for some in fields.chunks(10) {
-        kv.hash("k").level(Level::All).set_many(some.to_vec()).await?;
+        kv.hash("k").at_level(Level::All).set_many(some.to_vec()).await?;
     }
     assert!(kv.hash("k").all().await?.into_iter().eq(fields.clone()));
     assert_eq!(kv.get("k").await?.outline().map(|outline| outline.entries), Some(50));
@@ -89,7 +89,7 @@ async fn a_large_hash_is_no_value_and_its_stream_outlives_each_node() -> Result<
     assert!(matches!(typed.update("k", Option::unwrap_or_default).await, Err(TypedError::Decode { .. })));
     let compared = typed.cas("k", Expect::Absent, None).await;
     assert!(matches!(compared, Ok(Cas::Conflict { current }) if current.values.is_none()));
-    let read = kv.bucket("default").transaction(async |it| it.get("k").await).await;
+    let read = kv.bucket("default").transact(async |it| it.get("k").await).await;
     assert!(matches!(read, Err(TransactionError::Inapplicable { .. })));
 
     let mut stream = kv.hash("k").stream();
@@ -98,7 +98,7 @@ async fn a_large_hash_is_no_value_and_its_stream_outlives_each_node() -> Result<
         cluster.kill(node).expect("it runs");
         cluster.restart(node).await.expect("it starts");
     }
-    let everywhere = kv.hash("k").level(Level::All);
+    let everywhere = kv.hash("k").at_level(Level::All);
     eventually("all nodes to answer", async || everywhere.len().await.map_err(|error| error.to_string())).await;
     assert!(stream.try_collect::<Vec<_>>().await? == fields[1..]);
     Ok(())

@@ -50,7 +50,7 @@ async fn put_fresh_keys(kv: Client, writer: usize, load: Arc<Load>) -> Vec<Put> 
     let mut puts = Vec::new();
     while !load.is_over.load(Ordering::Relaxed) {
         let put = Put { key: format!("w{writer}-{}", puts.len()), later: load.is_later.load(Ordering::Relaxed) };
-        let written = kv.put(&put.key, put.key.clone()).level(Level::Quorum).deadline(PATIENCE).await;
+        let written = kv.put(&put.key, put.key.clone()).at_level(Level::Quorum).deadline(PATIENCE).await;
         written.unwrap_or_else(|error| panic!("the load stopped: {error}"));
         load.acknowledged.fetch_add(1, Ordering::Relaxed);
         puts.push(put);
@@ -71,7 +71,7 @@ async fn finish_load(load: &Load, writers: JoinSet<Vec<Put>>) -> Vec<Put> {
 
 async fn assert_all_there(kv: &Client, puts: &[Put], level: Level) {
     for put in puts {
-        let read = kv.get(&put.key).level(level).await.unwrap_or_else(|error| panic!("{error}"));
+        let read = kv.get(&put.key).at_level(level).await.unwrap_or_else(|error| panic!("{error}"));
         let value = read.single().unwrap_or_else(|conflict| panic!("{conflict}"));
         assert_eq!(
             value.as_deref(),
@@ -108,7 +108,7 @@ async fn a_node_killed_during_a_load_costs_no_acknowledged_write_and_the_load_go
     assert!(replayed >= later.len() as f64, "{replayed} hints were delivered for {} writes", later.len());
     // What began after the kill never went through n2, so nothing but hints has brought it there.
     for put in later {
-        let read = kv.get(&put.key).level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
+        let read = kv.get(&put.key).at_level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
         let stale: Vec<_> = read.receipt().replicas.iter().filter(|report| report.stale).collect();
         assert!(stale.is_empty() && read.receipt().versions == 1, "{} was not brought to {stale:?}", put.key);
     }
@@ -128,7 +128,7 @@ struct Progress {
 async fn count_up(kv: Client, writer: usize, load: Arc<Load>) -> Progress {
     let key = format!("counter-{writer}");
     for number in 1.. {
-        let put = kv.put(&key, number.to_string()).level(Level::Quorum).deadline(Duration::from_secs(3));
+        let put = kv.put(&key, number.to_string()).at_level(Level::Quorum).deadline(Duration::from_secs(3));
         if put.await.is_err() {
             return Progress { key, acknowledged: number - 1, tried: number };
         }
@@ -159,7 +159,7 @@ async fn what_was_acknowledged_right_before_all_nodes_were_killed_is_there_after
     assert_all_there(&kv, &known, Level::Quorum).await;
     for Progress { key, acknowledged, tried } in counters {
         assert!(acknowledged > 0, "{key} was never put");
-        let read = kv.get(&key).level(Level::Quorum).await.unwrap_or_else(|error| panic!("{error}"));
+        let read = kv.get(&key).at_level(Level::Quorum).await.unwrap_or_else(|error| panic!("{error}"));
         let text = |value: &[u8]| String::from_utf8_lossy(value).parse::<usize>().expect("a number");
         let values: BTreeSet<usize> = read.values().map(|value| text(value)).collect();
         // The put that failed may have happened; then it has replaced the one before it, or stands beside it.
@@ -256,7 +256,7 @@ async fn many_of_the_largest_values_at_a_time_break_no_connection() {
     let put = |number: usize| {
         let kv = kv.clone();
         let value = vec![u8::try_from(number).expect("few"); VALUE_BYTES_MAX];
-        async move { kv.put(format!("k{number}"), value).level(Level::All).await.map(drop) }
+        async move { kv.put(format!("k{number}"), value).at_level(Level::All).await.map(drop) }
     };
     let puts: JoinSet<_> = (0..64).map(put).collect();
     for done in puts.join_all().await {
@@ -264,7 +264,7 @@ async fn many_of_the_largest_values_at_a_time_break_no_connection() {
     }
     let get = |number: usize| {
         let kv = kv.clone();
-        async move { kv.get(format!("k{number}")).level(Level::All).await.map(|read| read.siblings().len()) }
+        async move { kv.get(format!("k{number}")).at_level(Level::All).await.map(|read| read.siblings().len()) }
     };
     let gets: JoinSet<_> = (0..64).map(get).collect();
     for found in gets.join_all().await {

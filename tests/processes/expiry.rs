@@ -20,14 +20,14 @@ async fn a_value_expires_at_every_level_and_its_space_comes_back() {
     let levels = [Level::One, Level::Quorum, Level::All, Level::Linearizable];
     for level in levels {
         let key = level.to_string();
-        bucket.put(&key, "v").level(level).ttl(ttl).await.unwrap_or_else(|error| panic!("{level}: {error}"));
-        let read = bucket.get(&key).level(level).await.expect("there are replicas");
+        bucket.put(&key, "v").at_level(level).ttl(ttl).await.unwrap_or_else(|error| panic!("{level}: {error}"));
+        let read = bucket.get(&key).at_level(level).await.expect("there are replicas");
         assert!(read.ttl().is_none_or(|left| left <= ttl), "{read:?}");
     }
     // waits for: the time to live of all values
     sleep(ttl * 2).await;
     for (level, node) in levels.into_iter().flat_map(|level| [N1, N2, N3].map(|node| (level, node))) {
-        let read = bucket.clone().via(node).get(level.to_string()).level(level).await.expect("there are replicas");
+        let read = bucket.clone().via(node).get(level.to_string()).at_level(level).await.expect("there are replicas");
         assert_eq!(read.values().len(), 0, "{level} at {node}: {read:?}");
     }
     let taken = bucket.cas("linearizable").expect(Expect::Absent).set("mine").await.expect("a majority is there");
@@ -55,7 +55,7 @@ fn redis(cluster: &TestCluster) -> redis::Connection {
 async fn store_short_lived(cluster: &TestCluster) {
     let bucket = cluster.client().await.default_bucket();
     for level in [Level::One, Level::Quorum, Level::Linearizable] {
-        let put = bucket.put(level.to_string(), "v".repeat(1_000)).level(level).ttl(Duration::from_millis(1));
+        let put = bucket.put(level.to_string(), "v".repeat(1_000)).at_level(level).ttl(Duration::from_millis(1));
         put.await.expect("a majority is there");
     }
     let mut commands = redis::pipe();
@@ -141,7 +141,7 @@ async fn dbsize_counts_no_key_that_has_expired() {
     let bucket = cluster.client().await.default_bucket();
     let put = async |key: u32| {
         let ttl = if key < 200 { Duration::from_hours(1) } else { Duration::from_millis(1) };
-        bucket.put(key.to_string(), "v").level(Level::One).ttl(ttl).await.expect("the node is there");
+        bucket.put(key.to_string(), "v").at_level(Level::One).ttl(ttl).await.expect("the node is there");
     };
     stream::iter(0..10_200).for_each_concurrent(32, put).await;
     let mut redis = redis(&cluster);

@@ -166,7 +166,7 @@ async fn clients_are_on_the_side_of_the_node_they_live_beside() {
     cluster.until_apart(N1, N2).await;
     cluster.until_apart(N1, N3).await;
     many.put("k", "v").await.unwrap_or_else(|error| panic!("{error}"));
-    let alone = lonely.get("k").level(quorate_client::Level::One).await.unwrap_or_else(|error| panic!("{error}"));
+    let alone = lonely.get("k").at_level(quorate_client::Level::One).await.unwrap_or_else(|error| panic!("{error}"));
     assert_eq!((alone.receipt().coordinator, alone.siblings().len()), (N1, 0), "n1 cannot know");
     let unread = timeout(PATIENCE, lonely.get("k").deadline(Duration::from_secs(3)))
         .await
@@ -185,7 +185,7 @@ async fn a_client_pays_the_distance_to_another_region_and_is_cut_off_with_its_ow
     let mut cluster = TestCluster::start(faulty(2).in_regions("eu=1,us=1".parse().expect("regions"))).await;
     let (eu, round_trip) = ("eu".parse().expect("a region"), Duration::from_millis(100));
     let client = cluster.client_in(Some(eu)).deadline(PATIENCE).connect().await.expect("a client");
-    let [near, far] = [N1, N2].map(|id| client.default_bucket().level(quorate_client::Level::One).via(id));
+    let [near, far] = [N1, N2].map(|id| client.default_bucket().at_level(quorate_client::Level::One).via(id));
     far.get("k").await.expect("it connects");
     cluster.set_round_trip("eu-us", round_trip).await.expect("two regions");
     let began = Instant::now();

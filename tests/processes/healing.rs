@@ -50,7 +50,7 @@ async fn after_a_restart_and_a_sync_each_node_shows_the_last_linearizable_writes
     let (keys, client) = (Vec::from_iter((0..8).map(|key| format!("k{key}"))), cluster.client().await);
     for value in ["old", "new"] {
         for key in &keys {
-            client.put(key, value).level(Level::Linearizable).deadline(PATIENCE).await.expect("all nodes are up");
+            client.put(key, value).at_level(Level::Linearizable).deadline(PATIENCE).await.expect("all nodes are up");
         }
     }
     for node in [N1, N2, N3] {
@@ -62,7 +62,7 @@ async fn after_a_restart_and_a_sync_each_node_shows_the_last_linearizable_writes
     cluster.cli(&["sync"]).await.exits(0).says("n3 has everything");
     let bucket = cluster.client().await.default_bucket();
     for (node, key) in [N1, N2, N3].into_iter().flat_map(|node| keys.iter().map(move |key| (node, key))) {
-        let read = bucket.clone().via(node).get(key).level(Level::One).await.expect("the node is up");
+        let read = bucket.clone().via(node).get(key).at_level(Level::One).await.expect("the node is up");
         assert_eq!(Vec::from_iter(read.values()), ["new"], "{key} at {node}");
     }
 }

@@ -77,20 +77,20 @@ async fn increments_and_levels_of_the_command_line() {
 async fn a_linearizable_read_shows_what_a_read_at_one_misses() {
     let mut cluster = TestCluster::start(faulty(3)).await;
     let kv = cluster.client().await;
-    kv.put("k", "before").level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
+    kv.put("k", "before").at_level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
     let (aside, others) = (BTreeSet::from([N3]), BTreeSet::from([N1, N2]));
     cluster.partition(&[aside, others]).await.unwrap_or_else(|error| panic!("{error}"));
     cluster.until_apart(N3, N1).await;
     cluster.until_apart(N3, N2).await;
     let majority = kv.default_bucket().via(N1);
-    majority.put("k", "after").level(Level::Linearizable).await.unwrap_or_else(|error| panic!("{error}"));
+    majority.put("k", "after").at_level(Level::Linearizable).await.unwrap_or_else(|error| panic!("{error}"));
     let minority = kv.default_bucket().via(N3);
     let single = |read: quorate_client::Read| {
         String::from_utf8(read.single().expect("one value").expect("a value").to_vec()).expect("text")
     };
-    let stale = minority.get("k").level(Level::One).await.unwrap_or_else(|error| panic!("{error}"));
+    let stale = minority.get("k").at_level(Level::One).await.unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(single(stale), "before", "n3 cannot know");
-    let refused = minority.get("k").level(Level::Linearizable).await.expect_err("n3 is alone");
+    let refused = minority.get("k").at_level(Level::Linearizable).await.expect_err("n3 is alone");
     assert!(refused.is_retryable(), "it is refused rather than answered with something old: {refused}");
     let refused = minority.incr("n", 1).await.expect_err("n3 is alone");
     assert_eq!(refused.outcome(), Outcome::NotApplied, "{refused}");
@@ -101,7 +101,7 @@ async fn a_linearizable_read_shows_what_a_read_at_one_misses() {
     );
     cluster.heal().await.unwrap_or_else(|error| panic!("{error}"));
     cluster.wait_until_connected().await.unwrap_or_else(|error| panic!("{error}"));
-    let fresh = minority.get("k").level(Level::Linearizable).await.unwrap_or_else(|error| panic!("{error}"));
+    let fresh = minority.get("k").at_level(Level::Linearizable).await.unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(single(fresh), "after");
 }
 
@@ -123,7 +123,7 @@ async fn what_was_chosen_while_a_replica_was_away_reaches_it_by_hint() {
     cluster.until_no_hints(&[N1, N2], N3).await;
     for bucket in &buckets {
         let read =
-            bucket.clone().via(N3).get("stock").level(Level::One).await.unwrap_or_else(|error| panic!("{error}"));
+            bucket.clone().via(N3).get("stock").at_level(Level::One).await.unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(read.single().expect("one value").as_deref(), Some(&b"4"[..]));
     }
 }
@@ -327,7 +327,7 @@ async fn many_updates_of_one_key_wait_for_each_other_also_those_of_other_clients
     let cluster = TestCluster::start(spec(3)).await;
     let mut updates = Vec::new();
     for _ in 0..20 {
-        let votes = cluster.client().await.default_bucket().level(Level::Linearizable).json::<u32>();
+        let votes = cluster.client().await.default_bucket().at_level(Level::Linearizable).json::<u32>();
         updates.extend((0..5).map(|_| {
             let votes = votes.clone();
             tokio::spawn(async move { votes.update("votes", |votes| votes.unwrap_or(0) + 1).await.map(drop) })

@@ -98,7 +98,7 @@ async fn programs_hold_locks_lose_them_and_share_permits() {
     let kv = cluster.client().await;
     let brief = Duration::from_millis(600);
     let first = kv.lock("leader").ttl(brief).holder("10.0.0.1:80").await.expect("it is free");
-    let leader = kv.get("leader").level(quorate_client::Level::Linearizable);
+    let leader = kv.get("leader").at_level(quorate_client::Level::Linearizable);
     assert_eq!(leader.await.expect("a value").single().expect("one").as_deref(), Some(&b"10.0.0.1:80"[..]));
     // waits for: two renewals
     tokio::time::sleep(brief * 2).await;
@@ -118,7 +118,7 @@ async fn programs_hold_locks_lose_them_and_share_permits() {
     kv.cas("table").expect(quorate_client::Expect::Absent).set("late").fence(token).await.expect_err("as well");
     let metrics = Metrics::read(cluster.cli(&["status", "--metrics"]).await.exits(0).text());
     assert_eq!(metrics.sum("quorate_writes_fenced_total"), 2.0);
-    kv.delete("leader").level(quorate_client::Level::Linearizable).await.expect("nodes are there");
+    kv.delete("leader").at_level(quorate_client::Level::Linearizable).await.expect("nodes are there");
     second.lost().await;
 
     let permits = || kv.lock("jobs").permits(NonZeroU16::new(2).expect("two")).wait_at_most(Duration::ZERO);
@@ -160,7 +160,7 @@ async fn a_job_that_stood_still_overwrites_nothing_and_its_program_goes_on() {
         program.signal(Signal::SIGCONT);
         let told = program.line().await;
         if !told.ends_with(" is done") {
-            let left = kv.get(&result).level(quorate_client::Level::Linearizable).await.expect("all nodes are up");
+            let left = kv.get(&result).at_level(quorate_client::Level::Linearizable).await.expect("all nodes are up");
             assert!(left.values().eq(["newer"].iter()), "{left:?}");
             break (permit, told);
         }

@@ -95,7 +95,7 @@ async fn records_of_deleted_keys_go_although_the_node_that_wrote_them_was_replac
     let keys = ["cart", "order", "session"];
     let bucket = cluster.client().await.default_bucket().via(N2);
     for key in keys {
-        bucket.put(key, "v").level(Level::All).await.expect("all nodes run");
+        bucket.put(key, "v").at_level(Level::All).await.expect("all nodes run");
     }
     cluster.kill(N2).expect("it ran");
     cluster.join(NodeId(4)).await.unwrap_or_else(|error| panic!("{error}"));

@@ -66,7 +66,9 @@ async fn a_client_rides_out_an_overload() {
     let mut puts = JoinSet::new();
     for number in 0..PUTS {
         let kv = kv.clone();
-        puts.spawn(async move { kv.put(format!("k{number}"), vec![b'v'; 4096]).level(Level::Quorum).await.map(drop) });
+        puts.spawn(
+            async move { kv.put(format!("k{number}"), vec![b'v'; 4096]).at_level(Level::Quorum).await.map(drop) },
+        );
     }
     for done in puts.join_all().await {
         done.unwrap_or_else(|error| panic!("{error}"));
@@ -77,7 +79,7 @@ async fn a_client_rides_out_an_overload() {
     }
     assert!(refused > 0.0, "{PUTS} puts at a time were no overload");
     for number in 0..PUTS {
-        let read = kv.get(format!("k{number}")).level(Level::Quorum).await.unwrap_or_else(|error| panic!("{error}"));
+        let read = kv.get(format!("k{number}")).at_level(Level::Quorum).await.unwrap_or_else(|error| panic!("{error}"));
         assert!(read.single().is_ok_and(|value| value.is_some()), "k{number} was acknowledged");
     }
 }

@@ -10,7 +10,7 @@ async fn filled(cluster: &TestCluster, orders: usize) -> Client {
     let kv = cluster.client().await;
     for number in 0..orders {
         for customer in ["c7", "c8"] {
-            let put = kv.put(format!("order:{{{customer}}}:{number:04}"), number.to_string()).level(Level::All);
+            let put = kv.put(format!("order:{{{customer}}}:{number:04}"), number.to_string()).at_level(Level::All);
             put.await.unwrap_or_else(|error| panic!("{error}"));
         }
     }

@@ -17,7 +17,7 @@ async fn cluster() -> TestCluster {
 
 /// The default bucket at `all`: whichever node coordinates has seen every write before.
 fn at_all(kv: &Client) -> Bucket {
-    kv.default_bucket().level(Level::All)
+    kv.default_bucket().at_level(Level::All)
 }
 
 async fn get(bucket: &Bucket, key: &str) -> Read {
@@ -72,7 +72,7 @@ async fn a_put_without_a_context_replaces_the_one_before_it() {
     for number in 0..60 {
         client
             .put("at-quorum", number.to_string())
-            .level(Level::Quorum)
+            .at_level(Level::Quorum)
             .await
             .unwrap_or_else(|error| panic!("{error}"));
         let found = values(&get(&client.default_bucket(), "at-quorum").await);
@@ -111,7 +111,7 @@ async fn a_delete_spares_what_it_has_not_seen() {
 #[tokio::test]
 async fn one_sibling_too_many_is_refused_with_the_context_that_resolves_them() {
     let cluster = cluster().await;
-    let kv = cluster.client().await.bucket("few").level(Level::All);
+    let kv = cluster.client().await.bucket("few").at_level(Level::All);
     for number in 0..FEW {
         kv.put("k", number.to_string()).concurrent().await.unwrap_or_else(|error| panic!("{error}"));
     }

@@ -23,7 +23,7 @@ async fn a_client_leaves_a_paused_node_at_every_level_and_counts_once() {
     cluster.stop(N2).await;
     for number in 0..30 {
         for (kv, level) in clients.iter().zip([Level::One, Level::Quorum, Level::Linearizable]) {
-            kv.put(format!("{level}:{number}"), "v").level(level).await.unwrap_or_else(|error| panic!("{error}"));
+            kv.put(format!("{level}:{number}"), "v").at_level(level).await.unwrap_or_else(|error| panic!("{error}"));
         }
         let read = clients[3].get(format!("quorum:{number}")).await.unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(read.siblings().len(), 1);

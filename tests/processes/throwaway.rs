@@ -39,7 +39,7 @@ async fn each_fault_takes_effect_and_can_be_undone() {
     let _room = room_for(3).await;
     let cluster = start(&[]).await;
     let kv = cluster.client_builder().deadline(PATIENCE).connect().await.expect("it runs");
-    let write_to_all = |deadline| kv.put("k", "v").level(Level::All).deadline(deadline);
+    let write_to_all = |deadline| kv.put("k", "v").at_level(Level::All).deadline(deadline);
     let is_whole = async || write_to_all(PATIENCE).await.map(drop).map_err(|error| error.to_string());
     for fault in 0..4 {
         let made = match fault {

@@ -57,7 +57,7 @@ async fn of_two_that_read_what_the_other_writes_one_runs_again() {
                 }
                 Ok(may_leave)
             };
-            kv.transaction(decide).await
+            kv.transact(decide).await
         };
         let left = try_join_all([0, 1].map(leave)).await.expect("conflicts are tried again");
         assert_eq!(left.iter().filter(|has_left| **has_left).count(), 1);
@@ -187,7 +187,7 @@ async fn a_consumer_that_is_killed_fifty_times_counts_every_word_once() {
         consumer.args([&cluster.seeds(), "text", "64"]).stdout(Stdio::null()).kill_on_drop(true);
         consumer.spawn().expect("`cargo test --workspace` builds the examples")
     };
-    let position = async || kv.get("text/consumer/words").level(Level::One).await.expect("it is up").single().ok();
+    let position = async || kv.get("text/consumer/words").at_level(Level::One).await.expect("it is up").single().ok();
     for kill in 0..50 {
         let (before, mut consumer) = (position().await, start());
         while position().await == before && consumer.try_wait().expect("it was started").is_none() {
@@ -211,7 +211,7 @@ async fn a_full_log_with_siblings_is_left_alone() {
     let kv = cluster.client().await;
     let entries = vec!["entry".into(); 64];
     let full = Tail { entries, ..Tail::default() }.value();
-    kv.put("log", full).level(Level::All).await.expect("all nodes are up");
+    kv.put("log", full).at_level(Level::All).await.expect("all nodes are up");
     cluster.cli(&["put", "log", "zzz", "--concurrent", "--level", "all"]).await.exits(0);
     kv.log("log").push("more").await.expect_err("the key has siblings");
     // waits for: nothing, which is what shall happen

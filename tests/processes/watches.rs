@@ -52,20 +52,20 @@ async fn the_last_state_of_every_key_is_told_although_nodes_die() {
     kv.put("other", "x").await.expect("a majority is there");
     let mut updates = kv.default_bucket().watch_prefix("user:").stream();
     assert_eq!(told(&mut updates).await, [holds("user:1", Some("a"))]);
-    let mut one = kv.watch("user:2").level(Level::Linearizable).stream();
+    let mut one = kv.watch("user:2").at_level(Level::Linearizable).stream();
     assert_eq!(told(&mut one).await, [], "there is nothing yet");
 
     for (node, value) in [(N1, "b"), (N2, "c"), (N3, "d")] {
         cluster.kill(node).expect("it runs");
-        kv.put("user:2", value).level(Level::Linearizable).await.expect("a majority is there");
+        kv.put("user:2", value).at_level(Level::Linearizable).await.expect("a majority is there");
         assert_eq!(change(&mut updates).await, holds("user:2", Some(value)));
         assert_eq!(change(&mut one).await, holds("user:2", Some(value)));
         cluster.restart(node).await.expect("it starts");
         cluster.until_sees(if node == N1 { N2 } else { N1 }, node, true).await;
     }
     // Consensus takes in what is there, which changes nothing for readers.
-    kv.get("user:1").level(Level::Linearizable).await.expect("a majority is there");
-    kv.delete("user:2").level(Level::All).await.expect("all are there");
+    kv.get("user:1").at_level(Level::Linearizable).await.expect("a majority is there");
+    kv.delete("user:2").at_level(Level::All).await.expect("all are there");
     assert_eq!(change(&mut updates).await, holds("user:2", None));
     assert_eq!(change(&mut one).await, holds("user:2", None));
     kv.put("user:3", "brief").ttl(Duration::from_secs(1)).await.expect("a majority is there");
@@ -78,13 +78,13 @@ async fn the_last_state_of_every_key_is_told_although_nodes_die() {
 async fn a_watch_does_not_go_back_while_the_only_replica_with_its_state_is_down() {
     let mut cluster = TestCluster::start(spec(3)).await;
     let kv = cluster.client().await;
-    kv.put("k", "old").level(Level::All).await.expect("all are there");
+    kv.put("k", "old").at_level(Level::All).await.expect("all are there");
     for node in [N2, N3] {
         cluster.kill(node).expect("it runs");
         cluster.until_sees(N1, node, false).await;
     }
-    let new = kv.default_bucket().via(N1).put("k", "new").level(Level::One).await.expect("one is there");
-    let mut updates = kv.default_bucket().deadline(Duration::from_millis(100)).watch("k").level(Level::One).stream();
+    let new = kv.default_bucket().via(N1).put("k", "new").at_level(Level::One).await.expect("one is there");
+    let mut updates = kv.default_bucket().deadline(Duration::from_millis(100)).watch("k").at_level(Level::One).stream();
     assert_eq!(change(&mut updates).await, holds("k", Some("new")));
     cluster.kill(N1).expect("it runs");
     cluster.start_again(N2).expect("it starts");
@@ -101,16 +101,16 @@ async fn a_session_goes_on_where_its_last_watch_has_ended() {
     let kv = cluster.client().await;
     // At `all`: a blind write at a replica that still lacks the one before would leave both.
     for key in ["a", "b", "c"] {
-        kv.put(key, "1").level(Level::All).await.expect("all are there");
+        kv.put(key, "1").at_level(Level::All).await.expect("all are there");
     }
     let watched = |session: &Session| kv.default_bucket().watch_prefix("").session(session).stream();
     let session = Session::new();
     assert_eq!(told(&mut watched(&session)).await.len(), 3);
     for value in ["2", "3", "4"] {
-        kv.put("a", value).level(Level::All).await.expect("all are there");
+        kv.put("a", value).at_level(Level::All).await.expect("all are there");
     }
-    kv.delete("b").level(Level::All).await.expect("all are there");
-    kv.put("d", "1").level(Level::All).await.expect("all are there");
+    kv.delete("b").at_level(Level::All).await.expect("all are there");
+    kv.put("d", "1").at_level(Level::All).await.expect("all are there");
     let session: Session = session.to_string().parse().expect("it was written down");
     let mut updates = watched(&session);
     let mut news = Vec::new();

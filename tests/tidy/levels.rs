@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use quorate_checker::level::{Access, Promise, bound, copies};
+use quorate_protocol::Level;
 use quorate_protocol::quorum::ladder::examples;
-use quorate_protocol::{Level, Scope};
 
 use super::tree::Violation;
 
@@ -41,9 +41,9 @@ fn a_new_level_is_missed_in_every_list() {
 
 #[test]
 fn the_checker_reads_each_level_as_nodes_do() {
-    for level in examples().filter(|it| it.scope() != Scope::Local) {
+    for level in examples().filter(|it| *it != Level::LocalQuorum) {
         let name = level.to_string();
-        assert_eq!(bound(&name), level.scope().bound().map(|it| it.micros() * 1_000), "{name}");
+        assert_eq!(bound(&name), level.bound().map(|it| it.micros() * 1_000), "{name}");
         let is_known = copies(&name, Access::Write, 3).is_some() || Promise::of_level(&name) == Promise::Linearizable;
         assert!(is_known || level.base() == Level::Any, "checker/src/level.rs lacks {name}");
     }

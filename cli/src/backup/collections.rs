@@ -7,7 +7,7 @@ use quorate_backup::{Archive, ArchiveError};
 use quorate_client::{Bucket, Error, Inapplicable, Reason};
 use quorate_protocol::api::collection::query::Query;
 use quorate_protocol::api::collection::{Collection, Kind};
-use quorate_protocol::{Body, Level, ScopedLevel};
+use quorate_protocol::{Body, Level};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::restore::{PATIENCE, replace};
@@ -42,7 +42,7 @@ pub(super) async fn restore(archive: &Archive, putter: &Putter, entry: &Entry) -
 }
 
 fn linearizable(putter: &Putter) -> Bucket {
-    putter.client.bucket(&putter.bucket).at(ScopedLevel::from(Level::Linearizable))
+    putter.client.bucket(&putter.bucket).at_level(Level::Linearizable)
 }
 
 /// Writes one value of a record with large collections, `beside` the key's other values or in their place.

@@ -142,9 +142,8 @@ impl Extract {
         if self.replace && !dry_run {
             audit.begin(client).await;
         }
-        let (level, name, prefix) = (restore::level_of(target), &target.name, self.target_prefix());
-        let bucket =
-            &client.bucket(name.as_str()).level(level).scope(restore::scope_of(client, target)).deadline(PATIENCE);
+        let (level, name, prefix) = (restore::level_in_each_region(client, target), &target.name, self.target_prefix());
+        let bucket = &client.bucket(name.as_str()).at_level(level).deadline(PATIENCE);
         for key in self.key.iter().map(|key| format!("{prefix}{key}")) {
             if bucket.get(&key).await?.siblings().is_empty() {
                 continue;
@@ -157,7 +156,7 @@ impl Extract {
                 restore::replace(bucket, level, key.as_bytes(), vec![Body::Tombstone]).await?;
             }
         }
-        let keys = client.bucket(name.as_str()).keys().prefix(prefix).level(Level::Quorum);
+        let keys = client.bucket(name.as_str()).keys().prefix(prefix).at_level(Level::Quorum);
         if self.key.is_empty() && self.replace {
             note(format_args!("--replace deletes {} in {name}/{prefix}", Count(keys.count().await?, "key")));
             if !dry_run {
@@ -265,7 +264,7 @@ fn new_bucket(source: BucketSpec, into: &BucketName, values_max: usize) -> Bucke
 }
 
 async fn delete_all(bucket: &Bucket, level: Level, prefix: &[u8]) -> Result<(), Error> {
-    let reads = bucket.scan().prefix(prefix).level(Level::Quorum).finishing().stream();
+    let reads = bucket.scan().prefix(prefix).at_level(Level::Quorum).finishing().stream();
     let delete = |read: Read| async move { restore::replace(bucket, level, read.key(), vec![Body::Tombstone]).await };
     reads.try_for_each_concurrent(BATCH_RECORDS, delete).await
 }

@@ -103,7 +103,7 @@ impl Undo {
 
 async fn restore_one(archive: &Archive, putter: &Putter, entry: &Entry, undo: Undo) -> Result<Done, CliError> {
     let (bucket, key) = (putter.client.bucket(&putter.bucket).deadline(PATIENCE), &entry.name.2);
-    let (bucket, now) = (bucket.at(putter.level.unwrap_or(Level::Quorum.into())), putter.client.now());
+    let (bucket, now) = (bucket.at_level(putter.level.unwrap_or(Level::Quorum)), putter.client.now());
     let mut values = entry.values.iter().filter(|value| !has_expired(value, now)).cloned();
     let read = bucket.get(key).await?;
     let (Some(first), mut skipped) = (values.next(), None) else { return Ok(Done::Kept) };
@@ -124,7 +124,7 @@ async fn restore_one(archive: &Archive, putter: &Putter, entry: &Entry, undo: Un
         collections::fill(archive, putter, (key, &first), skipped).await?
     } else {
         // A bucket that takes only linearizable writes has no siblings, so it gets the newest value.
-        let takes_one = !has_large && putter.level == Some(Level::Linearizable.into());
+        let takes_one = !has_large && putter.level == Some(Level::Linearizable);
         let only = if takes_one { values.by_ref().last() } else { None };
         create(&bucket, key, only.unwrap_or(first)).await?
     };

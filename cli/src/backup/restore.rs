@@ -21,7 +21,7 @@ use quorate_protocol::api::validate::check_body;
 use quorate_protocol::limits::SIBLINGS_MAX;
 use quorate_protocol::membership::layout::{BucketSpec, Layout, LayoutChange};
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{Body, BucketId, BucketName, BucketProperties, Level, ProtocolVersion, Scope, ScopedLevel};
+use quorate_protocol::{Body, BucketId, BucketName, BucketProperties, Level, ProtocolVersion};
 use quorate_ring::{Copies, RingEpoch};
 use quorate_rpc::proof::PeerKey;
 use tokio::task::JoinSet;
@@ -150,7 +150,7 @@ async fn check_cluster(client: &Client, layout: &Layout, manifest: &Manifest, ag
         return Err(BackupError::SameCluster(manifest.cluster.clone()).into());
     }
     for bucket in layout.buckets().values().filter(|_| !again) {
-        if client.bucket(bucket.name.as_str()).keys().level(Level::Quorum).limit(1).count().await? > 0 {
+        if client.bucket(bucket.name.as_str()).keys().at_level(Level::Quorum).limit(1).count().await? > 0 {
             return Err(BackupError::NotEmpty(bucket.name.to_string()).into());
         }
     }
@@ -173,9 +173,9 @@ pub(super) fn fitted(mut bucket: BucketSpec, layout: &Layout) -> Result<BucketSp
             "bucket {name} keeps the replicas that it has here: too few nodes for {copies} of the backup"
         ));
     }
-    if bucket.scope.since() > layout.version() {
+    if bucket.level().since() > layout.version() {
         note(format_args!("bucket {name} gets the level quorum: {} needs `quorate upgrade finalize`", bucket.level()));
-        bucket.scope = Scope::Cluster;
+        bucket.set_level(Level::Quorum);
     }
     bucket.copies = bucket.copies.or_else(|| regions.copies.get(&id).cloned());
     let replicas = replicas.max(layout.buckets().get(&id).map_or(0, |known| known.replicas));
@@ -184,9 +184,10 @@ pub(super) fn fitted(mut bucket: BucketSpec, layout: &Layout) -> Result<BucketSp
     Ok(bucket)
 }
 
-/// The scope of writes that `local_quorum` must see in every region.
-pub(super) fn scope_of(client: &Client, bucket: &BucketProperties) -> Scope {
-    if client.regions().copies.contains_key(&bucket.id) { Scope::Each } else { Scope::Cluster }
+/// The level of a restore's writes, which `local_quorum` must see in every region.
+pub(super) fn level_in_each_region(client: &Client, bucket: &BucketProperties) -> Level {
+    let level = level_of(bucket);
+    if client.regions().copies.contains_key(&bucket.id) { level.refined(Level::EachQuorum) } else { level }
 }
 
 pub(super) fn level_of(bucket: &BucketProperties) -> Level {
@@ -194,7 +195,7 @@ pub(super) fn level_of(bucket: &BucketProperties) -> Level {
 }
 
 pub(super) fn putter(client: &Client, bucket: &BucketProperties) -> Putter {
-    let level = Some(ScopedLevel::new(level_of(bucket), scope_of(client, bucket)));
+    let level = Some(level_in_each_region(client, bucket));
     let (client, bucket) = (client.clone(), Arc::from(bucket.name.as_str()));
     Putter { client, bucket, level, give_up_after: PATIENCE, stop: CancellationToken::new() }
 }
@@ -274,9 +275,9 @@ pub(super) async fn write(
 
 /// Writes a record into a bucket that refuses blind writes.
 async fn write_in_context(putter: &Putter, record: Record) -> Result<(), Error> {
-    let level = putter.level.unwrap_or(Level::Quorum.into());
-    let bucket = putter.client.bucket(&putter.bucket).at(level).deadline(PATIENCE);
-    replace(&bucket, level.base(), &record.key, record.values).await
+    let level = putter.level.unwrap_or(Level::Quorum);
+    let bucket = putter.client.bucket(&putter.bucket).at_level(level).deadline(PATIENCE);
+    replace(&bucket, level, &record.key, record.values).await
 }
 
 /// Reads a key, and replaces its versions with `values`. All values get the same context, and so become siblings. A
@@ -299,7 +300,7 @@ pub(super) async fn replace(bucket: &Bucket, level: Level, key: &[u8], values: V
 /// records: a put that is retried replaces nothing, so the old value would stay as a sibling. Reading back finds any
 /// failure of this step.
 async fn still_to_write(putter: &Putter, records: Vec<Record>) -> Vec<Record> {
-    let bucket = &putter.client.bucket(&putter.bucket).at(putter.level.unwrap_or(Level::Quorum.into()));
+    let bucket = &putter.client.bucket(&putter.bucket).at_level(putter.level.unwrap_or(Level::Quorum));
     let look = |record: Record| async move {
         if let Ok(read) = bucket.get(&record.key).deadline(PATIENCE).await
             && !read.siblings().is_empty()
@@ -307,7 +308,7 @@ async fn still_to_write(putter: &Putter, records: Vec<Record>) -> Vec<Record> {
             if read.siblings().iter().map(Sibling::body).eq(record.values.iter().cloned()) {
                 return None;
             }
-            if putter.level != Some(Level::Linearizable.into()) {
+            if putter.level != Some(Level::Linearizable) {
                 let _read_back = bucket.delete(&record.key).context(read.context()).deadline(PATIENCE).await;
             }
         }

@@ -26,7 +26,7 @@ pub(super) async fn check_keys(
     pick: &dyn Fn(Entry) -> Option<Entry>,
     (targets, prefix): (&[BucketProperties], &str),
 ) -> Result<(), CliError> {
-    let open = |it: &BucketProperties| client.bucket(it.name.as_str()).at(Level::Quorum.into()).deadline(PATIENCE);
+    let open = |it: &BucketProperties| client.bucket(it.name.as_str()).at_level(Level::Quorum).deadline(PATIENCE);
     let buckets = &BTreeMap::from_iter(targets.iter().map(|it| (it.id, (&it.name, open(it)))));
     let archive = &reader.archive.clone();
     let entries = try_unfold(reader, |mut reader| async move {

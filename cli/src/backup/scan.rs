@@ -34,7 +34,7 @@ pub(super) fn all(
         buckets.iter().map(|it| (it.id, client.bucket(it.name.as_str()).scan().prefix(prefix))).collect();
     scans.sort_by_key(|(bucket, _)| *bucket);
     let of_bucket = move |(bucket, scan): (BucketId, Scan<Read>)| {
-        let scan = scan.level(level).finishing();
+        let scan = scan.at_level(level).finishing();
         partitions.iter().map(move |partition| ((bucket, partition), scan.clone().partition(partition)))
     };
     let begin = |(part, scan)| {

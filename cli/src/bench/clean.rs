@@ -23,7 +23,7 @@ pub(super) async fn up(client: &Client, command: &Bench) {
         ));
     }
     output::note(format_args!("deleting the keys {first} to {last}"));
-    let bucket = client.default_bucket().level(Level::Quorum);
+    let bucket = client.default_bucket().at_level(Level::Quorum);
     let deletes = stream::iter(0..command.keys).map(|number| delete(&bucket, KeyNumber(number)));
     let failed: Vec<Error> =
         deletes.buffer_unordered(AT_A_TIME).filter_map(async |deleted| deleted.err()).collect().await;

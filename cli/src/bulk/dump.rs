@@ -27,7 +27,7 @@ use futures::stream::{self, Stream, StreamExt};
 use quorate_client::{Bucket, Client, Error, Read, Sibling, Verb};
 use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::api::collection::query::Query;
-use quorate_protocol::{Body, BucketProperties, Level, ScopedLevel};
+use quorate_protocol::{Body, BucketProperties, Level};
 use serde::Serialize;
 
 use super::pieces::{Piece, large_kind, split};
@@ -55,7 +55,7 @@ pub(crate) struct Dump {
     /// How many replicas each list and each record is read from [default: quorum, or linearizable if that is the
     /// bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(DEFAULT_LEVEL))]
-    level: Option<ScopedLevel>,
+    level: Option<Level>,
 
     /// How records are written; JSON lines carry siblings, bucket names, any bytes, and
     /// when values expire [default: tsv, or jsonl with
@@ -173,7 +173,7 @@ fn at_level(command: &Dump, client: &Client, bucket: &str) -> Bucket {
     let is_linearizable = |info: &BucketProperties| info.name.as_str() == bucket && info.level == Level::Linearizable;
     let default =
         if client.topology().buckets.iter().any(is_linearizable) { Level::Linearizable } else { Level::Quorum };
-    client.bucket(bucket).at(command.level.unwrap_or(default.into()))
+    client.bucket(bucket).at_level(command.level.unwrap_or(default))
 }
 
 /// Scans a bucket partition by partition, so that the readable partitions are printed even if others cannot be read.

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant, SystemTime};
 use clap::Args;
 use quorate_lab::stop::StopSignals;
 use quorate_protocol::api::bucket::BucketName;
-use quorate_protocol::{Outcome, ScopedLevel};
+use quorate_protocol::{Level, Outcome};
 use serde::Serialize;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -74,7 +74,7 @@ pub(crate) struct Load {
 
     /// How many replicas must store each record [default: the bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(level::BUCKETS_OWN))]
-    level: Option<ScopedLevel>,
+    level: Option<Level>,
 
     /// Records that are put at a time.
     #[arg(long, value_name = "COUNT", default_value_t = 1024, value_parser = clap::value_parser!(u16).range(1..=4096))]

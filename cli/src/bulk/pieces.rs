@@ -17,7 +17,7 @@ use quorate_protocol::api::collection::query::{Answer, Query, Step};
 use quorate_protocol::api::collection::{Collection, Command, ENTRY_BYTES, Kind, Outline};
 use quorate_protocol::api::validate::check_body;
 use quorate_protocol::limits::COMMAND_ENTRIES_MAX;
-use quorate_protocol::{Body, Level, Outcome, ScopedLevel};
+use quorate_protocol::{Body, Level, Outcome};
 use serde::{Deserialize, Serialize};
 
 use super::put::{Failed, Putter, Retries, has_expired};
@@ -61,7 +61,7 @@ pub(crate) fn split(kind: Kind, mut words: &[Bytes]) -> impl Iterator<Item = Col
 }
 
 fn at(bucket: &Bucket, level: Level) -> Bucket {
-    bucket.clone().at(ScopedLevel::from(level))
+    bucket.clone().at_level(level)
 }
 
 impl Putter {

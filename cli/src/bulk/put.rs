@@ -13,7 +13,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use futures::FutureExt;
 use futures::future::join_all;
 use quorate_client::{Bucket, Client, Error, OpId, Reason, Write, Written};
-use quorate_protocol::{Body, Outcome, ScopedLevel};
+use quorate_protocol::{Body, Level, Outcome};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -33,7 +33,7 @@ pub(crate) struct Putter {
     /// The bucket of records that name none.
     pub(crate) bucket: Arc<str>,
     /// The level; the bucket's own if absent.
-    pub(crate) level: Option<ScopedLevel>,
+    pub(crate) level: Option<Level>,
     /// How long one value is put again.
     pub(crate) give_up_after: Duration,
     /// Once this token is cancelled, no put is retried.
@@ -86,7 +86,7 @@ impl Putter {
     fn bucket_of(&self, record: &Record) -> Bucket {
         let bucket = self.client.bucket(record.bucket.as_deref().unwrap_or(&self.bucket));
         match self.level {
-            Some(level) => bucket.at(level),
+            Some(level) => bucket.at_level(level),
             None => bucket,
         }
     }

@@ -10,7 +10,7 @@ use quorate_client::{
     Subject, Token, Verb, Written,
 };
 use quorate_protocol::api::failure::{After, Micros, Reason};
-use quorate_protocol::{Access, Level, Outcome, Scope, ScopedLevel};
+use quorate_protocol::{Access, Level, Outcome};
 use quorate_ring::NodeId;
 
 use crate::kv::{Found, Wanted, expires_in, left, readable, value_line};
@@ -34,7 +34,7 @@ pub(super) fn read(read: &Read) -> String {
             std::iter::once(title).chain(values).chain([advice]).collect()
         }
     };
-    lines.push(reached(read.receipt(), Access::Read, read.level().scope()) + &at(read.token()));
+    lines.push(reached(read.receipt(), Access::Read) + &at(read.token()));
     lines.extend(read.staleness().map(|how| format!("  {} {how}", read.receipt().coordinator)));
     lines.join("\n")
 }
@@ -43,7 +43,7 @@ pub(super) fn read(read: &Read) -> String {
 pub(super) fn ttl(read: &Read) -> String {
     let key = KeyText(read.key());
     let left = if read.siblings().is_empty() { "has no value".to_owned() } else { left(read) };
-    format!("{key} {left}\n{}", reached(read.receipt(), Access::Read, read.level().scope()))
+    format!("{key} {left}\n{}", reached(read.receipt(), Access::Read))
 }
 
 /// A key and its value, or its siblings.
@@ -91,7 +91,7 @@ pub(super) fn siblings(read: &Read) -> String {
     }];
     lines.extend(read.siblings().iter().map(sibling));
     lines.push(format!("  context {}", read.context()));
-    lines.push(reached(read.receipt(), Access::Read, read.level().scope()) + &at(read.token()));
+    lines.push(reached(read.receipt(), Access::Read) + &at(read.token()));
     lines.extend(read.staleness().map(|how| format!("  {} {how}", read.receipt().coordinator)));
     lines.join("\n")
 }
@@ -106,12 +106,12 @@ fn sibling(sibling: &Sibling) -> String {
 
 /// Formats the result of a write. `done` is the past participle that describes the write.
 pub(super) fn written(done: &str, written: &Written) -> String {
-    format!("{done}\n{}{}", reached(written.receipt(), Access::Write, written.level().scope()), at(written.token()))
+    format!("{done}\n{}{}", reached(written.receipt(), Access::Write), at(written.token()))
 }
 
 /// Formats the result of a linearizable change. `done` says what the change returned.
 pub(super) fn changed<T>(done: &str, changed: &Changed<T>) -> String {
-    format!("{done}\n{}{}", reached(changed.receipt(), Access::Write, Scope::Cluster), at(Some(changed.token())))
+    format!("{done}\n{}{}", reached(changed.receipt(), Access::Write), at(Some(changed.token())))
 }
 
 /// Formats the state that a compare-and-set found in place of the expected one.
@@ -128,8 +128,8 @@ fn at(token: Option<Token>) -> String {
 /// Explains a failed operation: the cause, the outcome, and what helps.
 ///
 /// `mending` lists the commands that would bring back the nodes and links that are down.
-pub(super) fn failure(error: &Error, access: Access, scope: Scope, mending: &[String]) -> String {
-    let mut lines = vec![scope.named_in(error)];
+pub(super) fn failure(error: &Error, access: Access, mending: &[String]) -> String {
+    let mut lines = vec![error.to_string()];
     let is_question = matches!(error.operation().verb, Verb::Outcome | Verb::Settle);
     if error.outcome() == Outcome::Unknown {
         lines.push(match (error.op(), &error.operation().subject) {
@@ -186,7 +186,7 @@ pub(super) fn hints(before: u64, now: u64) -> String {
 }
 
 /// The level and every home replica's part.
-fn reached(receipt: &Receipt, access: Access, scope: Scope) -> String {
+fn reached(receipt: &Receipt, access: Access) -> String {
     let mut parts = Vec::new();
     let with = |status: &ReplicaStatus| names(receipt.replicas.iter().filter(|report| report.status == *status));
     let (answered, waiting, not_asked) =
@@ -208,7 +208,7 @@ fn reached(receipt: &Receipt, access: Access, scope: Scope) -> String {
     if receipt.rounds > 0 {
         parts.push(Count(u64::from(receipt.rounds), "round").to_string());
     }
-    format!("  {}: {}", ScopedLevel::new(receipt.level, scope), parts.join("; "))
+    format!("  {}: {}", receipt.level, parts.join("; "))
 }
 
 /// Describes why a replica did not take part in an operation, or returns `None` if nothing went wrong.
@@ -302,14 +302,14 @@ mod tests {
     fn a_read_tells_who_answered_and_who_was_repaired() {
         let stale = ReplicaReport { stale: true, repaired: true, ..report(2, ReplicaStatus::Answered) };
         let replicas = vec![report(3, ReplicaStatus::Answered), stale, report(1, ReplicaStatus::Answered)];
-        let text = reached(&receipt(Level::All, replicas), Access::Read, Scope::Cluster);
+        let text = reached(&receipt(Level::All, replicas), Access::Read);
         assert_eq!(text, "  all: n1, n2 and n3 answered after 1.2ms; n2 was stale and was sent what it lacked");
         let replicas = vec![
             report(2, ReplicaStatus::Answered),
             report(1, ReplicaStatus::NotAsked),
             report(3, ReplicaStatus::NotAsked),
         ];
-        let text = reached(&receipt(Level::One, replicas), Access::Read, Scope::Cluster);
+        let text = reached(&receipt(Level::One, replicas), Access::Read);
         assert_eq!(text, "  one: n2 answered after 1.2ms; n1 and n3 were not asked");
     }
 
@@ -317,13 +317,13 @@ mod tests {
     fn a_write_tells_who_has_it_and_for_whom_a_hint_is_kept() {
         let hinted = ReplicaReport { hinted: true, ..report(2, ReplicaStatus::Down) };
         let replicas = vec![report(3, ReplicaStatus::Answered), hinted.clone(), report(1, ReplicaStatus::Waiting)];
-        let text = reached(&receipt(Level::One, replicas), Access::Write, Scope::Cluster);
+        let text = reached(&receipt(Level::One, replicas), Access::Write);
         assert_eq!(
             text,
             "  one: n3 has it after 1.2ms; n1 had not answered yet; n1 cannot reach n2; a hint is kept for n2"
         );
         let only_hint = Receipt { hint_only: true, ..receipt(Level::Any, vec![hinted]) };
-        let text = reached(&only_hint, Access::Write, Scope::Cluster);
+        let text = reached(&only_hint, Access::Write);
         assert_eq!(
             text,
             "  any: no home replica has it yet, only a hint does after 1.2ms; n1 cannot reach n2; a hint is kept for n2"
@@ -374,7 +374,7 @@ mod tests {
     #[test]
     fn a_failure_says_what_became_of_it_and_what_helps() {
         let unknown = failed(Reason::TimedOut { needed: 2, answered: 1 }, Outcome::Unknown);
-        let text = failure(&unknown, Access::Write, Scope::Cluster, &["restart n3".to_owned(), "heal".to_owned()]);
+        let text = failure(&unknown, Access::Write, &["restart n3".to_owned(), "heal".to_owned()]);
         assert!(text.contains("may or may not be stored"), "{text}");
         assert!(
             text.ends_with(
@@ -383,7 +383,7 @@ mod tests {
             "{text}"
         );
         let invalid = failed(Reason::InvalidContext, Outcome::NotApplied);
-        let text = failure(&invalid, Access::Write, Scope::Cluster, &["heal".to_owned()]);
+        let text = failure(&invalid, Access::Write, &["heal".to_owned()]);
         assert!(!text.contains("what helps") && !text.contains("may or may not"), "{text}");
     }
 }

@@ -11,8 +11,8 @@ use std::time::Duration;
 use clap::{Arg, Args, CommandFactory, Parser};
 use quorate_client::{OpId, Token};
 use quorate_lab::cluster::{Pair, read_signed_ms, read_time};
+use quorate_protocol::Level;
 use quorate_protocol::api::bucket::BucketName;
-use quorate_protocol::{Level, ScopedLevel};
 use quorate_ring::{NodeId, Region};
 
 use crate::args::refusal::{Refusal, nearest};
@@ -140,7 +140,7 @@ pub(super) enum Command {
         name: String,
     },
     /// Sets the level of commands that name none; alone, shows it.
-    Level { level: Option<ScopedLevel> },
+    Level { level: Option<Level> },
     /// Ends a node or a region with SIGKILL, as in a crash: kill n2
     Kill { node: Place },
     /// Starts a node, or all of a region, on its own data, and waits until the others see it.
@@ -201,7 +201,7 @@ pub(super) enum Command {
 pub(super) struct Route {
     /// any (writes only), one, within:2s, local_quorum, r2w1, quorum, each_quorum, all or linearizable.
     #[arg(long)]
-    pub(super) level: Option<ScopedLevel>,
+    pub(super) level: Option<Level>,
     /// The bucket that the key is in.
     #[arg(long)]
     pub(super) bucket: Option<BucketName>,
@@ -324,7 +324,7 @@ impl Command {
             | Self::Add { node: Some(Place::Region(region)), .. }
             | Self::Cut { region } => return Some(*region),
             Self::Region { region } | Self::Add { region, .. } => return *region,
-            Self::Level { level } => return (*level)?.scope().region(),
+            Self::Level { level } => return (*level)?.region(),
             Self::Get(target) | Self::Siblings(target) | Self::Ttl(target) => &target.route,
             Self::Put { target, .. } | Self::Del { target, .. } => &target.route,
             Self::Mget(words) | Self::Mput(words) | Self::Call(words) => &words.route,
@@ -332,7 +332,7 @@ impl Command {
             Self::Watch { route, .. } => route,
             _ => return None,
         };
-        route.level?.scope().region()
+        route.level?.region()
     }
 }
 
@@ -404,7 +404,7 @@ fn meant(word: &str) -> String {
 
 fn always_linearizable(level: Arg) -> Arg {
     level.hide(true).value_parser(|word: &str| {
-        let level = ScopedLevel::from(Level::Linearizable);
+        let level = Level::Linearizable;
         (word.parse().ok() == Some(level)).then_some(level).ok_or("this command is always linearizable")
     })
 }
@@ -466,7 +466,7 @@ mod tests {
 
     #[test]
     fn options_may_stand_anywhere_behind_the_command() {
-        let route = Route { level: Some(Level::All.into()), bucket: "carts".parse().ok(), via: Some(NodeId(1)) };
+        let route = Route { level: Some(Level::All), bucket: "carts".parse().ok(), via: Some(NodeId(1)) };
         let full = Target { route: route.clone(), explain: true, ..target("a") };
         assert_eq!(read("get --level all a --explain --bucket carts --via n1"), Command::Get(full));
         let words = ["ZCOUNT", "z", "-inf", "+inf"].map(String::from).into();

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use quorate_client::{Bucket, Cas, Change, Changed, Client, ConnectError, Error, LockError, OpId, Receipt};
 use quorate_gateway::CallError;
 use quorate_lab::cluster::{Cluster, ClusterError, Life, Node, Pair};
-use quorate_protocol::{Access, Level, Scope, ScopedLevel};
+use quorate_protocol::{Access, Level};
 use quorate_ring::{NodeId, Region};
 
 use super::answer::{self, list};
@@ -32,7 +32,7 @@ pub(super) struct Shell {
     /// The client's deadline, unless it is the default.
     pub(super) timeout: Option<Duration>,
     pub(super) held: Held,
-    level: Option<ScopedLevel>,
+    level: Option<Level>,
 }
 
 /// The result of a command.
@@ -57,7 +57,6 @@ pub(super) enum Failure {
     Usage(String),
     Operation {
         error: Box<Error>,
-        scope: Scope,
         access: Access,
         mending: Vec<String>,
     },
@@ -93,9 +92,7 @@ impl From<ClusterError> for Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Operation { error, scope, access, mending } => {
-                f.write_str(&answer::failure(error, *access, *scope, mending))
-            }
+            Self::Operation { error, access, mending } => f.write_str(&answer::failure(error, *access, mending)),
             Self::Usage(text) | Self::Conflict(text) => f.write_str(text),
             Self::Batch(lines) => f.write_str(&lines.join("\n")),
             Self::Members(error) => error.fmt(f),
@@ -374,7 +371,7 @@ impl Shell {
             None => self.client.default_bucket(),
         };
         let bucket = route.via.into_iter().fold(bucket, Bucket::via);
-        route.level.or(self.level).into_iter().fold(bucket, Bucket::at)
+        route.level.or(self.level).into_iter().fold(bucket, Bucket::at_level)
     }
 
     fn story(
@@ -386,9 +383,9 @@ impl Shell {
     ) -> Option<String> {
         let partitions = self.client.topology().ring.partitions;
         let bucket = target.route.bucket.as_ref().map_or("default", |name| name.as_str());
-        let (scope, regions) = (self.bucket(&target.route).scoped(Level::Quorum).scope(), self.client.regions());
-        let level = target.route.level.or(self.level).map(ScopedLevel::base);
-        let request = Request { operation, access, scope, bucket, key: target.key.as_bytes(), partitions };
+        let regions = self.client.regions();
+        let level = target.route.level.or(self.level).map(|level| self.bucket(&target.route).scoped(level));
+        let request = Request { operation, access, bucket, key: target.key.as_bytes(), partitions };
         target.explain.then(|| match result {
             Ok(receipt) => explain::answered(&regions, &request, receipt),
             Err(error) => explain::failed(&regions, &request, level, error),
@@ -399,7 +396,6 @@ impl Shell {
     /// known, or the one that was asked for.
     fn failed(&self, error: Error, access: Access, route: Option<&Route>) -> Failure {
         let via = route.and_then(|route| route.via);
-        let scope = route.map_or(Scope::Cluster, |route| self.bucket(route).scoped(Level::Quorum).scope());
         let missing = answer::missing(error.replicas());
         let is_missing = |node: &Node| match (missing.as_slice(), via) {
             ([], None) => true,
@@ -410,7 +406,7 @@ impl Shell {
         let is_cut =
             |node: &Node| faults.cuts_off(node.id()) || node.life() == Life::Running && faults.delays(node.id());
         let mending = self.mending(is_missing, is_cut);
-        Failure::Operation { error: Box::new(error), scope, access, mending }
+        Failure::Operation { error: Box::new(error), access, mending }
     }
 
     /// The commands that bring back some nodes, and the links of those that are cut off.
@@ -429,7 +425,7 @@ impl Shell {
         commands
     }
 
-    fn set_level(&mut self, level: Option<ScopedLevel>) -> Reply {
+    fn set_level(&mut self, level: Option<Level>) -> Reply {
         self.level = level.or(self.level);
         Reply::said(match self.level {
             Some(level) => format!("{level}: {}", level.describe(self.cluster.spec().replicas())),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use quorate_lab::cluster::{Cluster, Life, Node};
 use quorate_protocol::membership::layout::Regions;
-use quorate_protocol::{BucketId, ScopedLevel};
+use quorate_protocol::{BucketId, Level};
 use quorate_ring::{Region, Ring, slot_of};
 use quorate_rpc::kv::{Status, Topology};
 
@@ -40,7 +40,7 @@ pub(super) fn ring(ring: &Ring, topology: &Topology, regions: &Regions, key: Opt
 }
 
 /// Describes each node, by the state of its process and by its own status, and lists the faults.
-pub(super) async fn status(cluster: &Cluster, level: Option<ScopedLevel>, client: Option<Region>) -> String {
+pub(super) async fn status(cluster: &Cluster, level: Option<Level>, client: Option<Region>) -> String {
     let statuses = join_all(cluster.nodes().map(async |node| match node.life() {
         Life::Running => cluster.status(node.id()).await.ok(),
         Life::Paused | Life::Dead => None,

@@ -221,7 +221,7 @@ impl Target {
     }
 
     fn put(&self, name: &[u8], body: &Body) -> Result<(), Problem> {
-        let write = self.bucket.write(name, body.clone()).level(Level::Linearizable);
+        let write = self.bucket.write(name, body.clone()).at_level(Level::Linearizable);
         self.runtime.block_on(self.putter.write(write, Instant::now(), None))?;
         self.report.advance(body.value().map_or(0, |value| value.len()));
         Ok(())

@@ -6,7 +6,7 @@
 use clap::Args;
 use quorate_client::{Bucket, Error, KeyText};
 use quorate_protocol::api::bucket::BucketName;
-use quorate_protocol::{Outcome, ScopedLevel};
+use quorate_protocol::{Level, Outcome};
 
 use super::scan::{Lines, failed_key};
 use crate::args::globals::{Globals, Output, connect};
@@ -56,7 +56,7 @@ struct Batch {
 
     /// How many replicas must take part [default: the bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(level::BUCKETS_OWN))]
-    level: Option<ScopedLevel>,
+    level: Option<Level>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -66,7 +66,7 @@ struct NoValue;
 impl Batch {
     async fn connect(&self, globals: &Globals, outcome: Option<Outcome>) -> Result<Bucket, CliError> {
         let client = connect(globals, outcome).await?;
-        Ok(self.level.into_iter().fold(client.bucket(self.bucket.as_str()), Bucket::at))
+        Ok(self.level.into_iter().fold(client.bucket(self.bucket.as_str()), Bucket::at_level))
     }
 }
 

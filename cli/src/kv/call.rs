@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use clap::Args;
-use quorate_client::{Collection, Outcome, ScopedLevel, Sibling};
+use quorate_client::{Collection, Level, Outcome, Sibling};
 use quorate_gateway::{CallError, Said};
 use quorate_protocol::BucketName;
 use serde::Serialize;
@@ -33,7 +33,7 @@ pub(crate) struct CallCommand {
 
     /// How many replicas must take part [default: the bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(level::BUCKETS_OWN))]
-    level: Option<ScopedLevel>,
+    level: Option<Level>,
 }
 
 #[derive(Serialize)]
@@ -45,7 +45,8 @@ struct CallFields<'a> {
 /// Runs `call`.
 pub(crate) async fn call(command: CallCommand, globals: &Globals) -> Result<Exit, CliError> {
     let client = connect(globals, Some(Outcome::NotApplied)).await?;
-    let bucket = command.level.into_iter().fold(client.bucket(command.bucket.as_str()), quorate_client::Bucket::at);
+    let bucket =
+        command.level.into_iter().fold(client.bucket(command.bucket.as_str()), quorate_client::Bucket::at_level);
     let said = match quorate_gateway::call(&bucket, command.words.into_iter().map(Bytes::from).collect()).await {
         Ok(said) => said,
         Err(refused @ (CallError::Refused(_) | CallError::Conflict(_) | CallError::Fenced)) => {

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use quorate_client::{Entry, Log, LogError, OpId, Unreadable};
 use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::transaction::log::{ENTRY_BYTES_MAX, PUSH_MAX};
-use quorate_protocol::{Level, Outcome, ScopedLevel};
+use quorate_protocol::{Level, Outcome};
 use serde::Serialize;
 
 use super::transaction::failed;
@@ -62,7 +62,7 @@ enum Verb {
         follow: bool,
         /// The level at which the end of the log is read. Below quorum the newest entries may be missing.
         #[arg(long, value_name = "LEVEL", default_value_t = Level::Linearizable.into())]
-        level: ScopedLevel,
+        level: Level,
     },
     /// Removes the oldest entries, unless a consumer has not processed them.
     Trim {
@@ -102,7 +102,7 @@ pub(crate) async fn log(LogCommand { verb, bucket }: LogCommand, globals: &Globa
         }
         Verb::Push { entry: None, verbatim, .. } => push_lines(&log, verbatim).await?,
         Verb::Read { from, follow, level, .. } => {
-            return read(&log.level(level.base()).scope(level.scope()), from, follow, globals.output).await;
+            return read(&log.at_level(level), from, follow, globals.output).await;
         }
         Verb::Trim { before, force, dry_run, .. } => {
             let before = if force { before } else { log.check_trim(before).await? };

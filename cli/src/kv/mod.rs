@@ -21,7 +21,7 @@ use bytes::Bytes;
 use clap::Args;
 use quorate_client::{Bucket, Change, Client, Error, OpId, Receipt};
 use quorate_protocol::api::bucket::BucketName;
-use quorate_protocol::{Access, Level, Outcome, ScopedLevel};
+use quorate_protocol::{Access, Level, Outcome};
 
 use crate::args::globals::{Globals, Output, connect, note_empty_region};
 use crate::args::level;
@@ -71,7 +71,7 @@ pub(crate) struct Target {
 
     /// How many replicas must take part [default: the bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(level::BUCKETS_OWN))]
-    level: Option<ScopedLevel>,
+    level: Option<Level>,
 }
 
 /// What all requests about a key can be told.
@@ -144,7 +144,7 @@ impl KeyOptions {
     /// Checks everything that can be checked locally, then connects. `outcome` means the same as in [`connect`].
     async fn prepare(
         &self,
-        level: Option<ScopedLevel>,
+        level: Option<Level>,
         globals: &Globals,
         outcome: Option<Outcome>,
     ) -> Result<Prepared, CliError> {
@@ -157,8 +157,8 @@ impl KeyOptions {
         let client = connect(globals, outcome).await?;
         let mut bucket = client.bucket(self.bucket.as_str());
         if let Some(level) = level {
-            note_empty_region(&client, level.scope().region());
-            bucket = bucket.at(level);
+            note_empty_region(&client, level.region());
+            bucket = bucket.at_level(level);
         }
         if let Some(file) = &session {
             bucket = bucket.session(file.session());
@@ -180,7 +180,7 @@ impl Prepared {
         if self.explain {
             output::note(self.story(operation, access, result.as_ref().map(receipt)).trim_end());
         }
-        result.map_err(|error| CliError::Client(Box::new(error), self.bucket.scoped(Level::Quorum).scope()))
+        result.map_err(CliError::from)
     }
 
     fn explain_staleness(&self, read: &quorate_client::Read) {
@@ -204,8 +204,7 @@ impl Prepared {
 
     fn story(&self, operation: &'static str, access: Access, result: Result<&Receipt, &Error>) -> String {
         let partitions = self.client.topology().ring.partitions;
-        let scope = self.bucket.scoped(Level::Quorum).scope();
-        let request = Request { operation, access, scope, bucket: self.bucket.name(), key: &self.key, partitions };
+        let request = Request { operation, access, bucket: self.bucket.name(), key: &self.key, partitions };
         match result {
             Ok(receipt) => explain::answered(&self.client.regions(), &request, receipt),
             Err(error) => explain::failed(&self.client.regions(), &request, error.operation().level, error),

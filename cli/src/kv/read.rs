@@ -114,7 +114,7 @@ async fn read_pinned(target: &Target, globals: &Globals) -> Result<(Prepared, Re
     if target.level.is_some_and(|level| level != Level::Linearizable) {
         return Err(CliError::usage(PinBelowLinearizable));
     }
-    let prepared = Target { level: Some(Level::Linearizable.into()), ..target.clone() }.prepare(globals, None).await?;
+    let prepared = Target { level: Some(Level::Linearizable), ..target.clone() }.prepare(globals, None).await?;
     let result = match prepared.bucket.pin(&prepared.key).await {
         Ok(_) => prepared.bucket.get(&prepared.key).await,
         Err(error) => Err(error),

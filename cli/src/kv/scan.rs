@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::Args;
 use quorate_client::{Bucket, Client, Error, Items, KeyText, Read, Verb};
-use quorate_protocol::ScopedLevel;
+use quorate_protocol::Level;
 use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::api::failure::Reason;
 use quorate_protocol::api::range::{Order, Range, RangeEnd};
@@ -89,7 +89,7 @@ struct Which {
 
     /// The level of each read [default: the bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(level::BUCKETS_OWN))]
-    level: Option<ScopedLevel>,
+    level: Option<Level>,
 }
 
 /// Which part of them.
@@ -156,7 +156,7 @@ impl Which {
 
     async fn bucket(&self, globals: &Globals) -> Result<(Client, Bucket), CliError> {
         let client = connect(globals, None).await?;
-        let bucket = self.level.into_iter().fold(client.bucket(self.bucket.as_str()), Bucket::at);
+        let bucket = self.level.into_iter().fold(client.bucket(self.bucket.as_str()), Bucket::at_level);
         Ok((client, bucket))
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use quorate_client::{Bucket, KeyText, Read, Update, Watch};
-use quorate_protocol::ScopedLevel;
+use quorate_protocol::Level;
 use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::api::range::Range;
 use tokio::time::interval;
@@ -60,7 +60,7 @@ pub(crate) struct WatchCommand {
 
     /// The level of each read [default: the bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(level::BUCKETS_OWN))]
-    level: Option<ScopedLevel>,
+    level: Option<Level>,
 
     /// Save the progress in this session file. A later run with the same file prints only what has changed since.
     #[arg(long, value_name = "FILE")]
@@ -101,7 +101,7 @@ pub(crate) async fn watch(command: &WatchCommand, globals: &Globals) -> Result<E
     let save = || file.as_ref().map_or(Ok(()), SessionFile::save);
     save()?;
     let client = connect(globals, None).await?;
-    let bucket = command.level.into_iter().fold(client.bucket(command.bucket.as_str()), Bucket::at);
+    let bucket = command.level.into_iter().fold(client.bucket(command.bucket.as_str()), Bucket::at_level);
     let watch = command.watch(&bucket)?.report_outages();
     let mut updates = file.iter().fold(watch, |watch, file| watch.session(file.session())).stream();
     let mut signals = process::signals()?;

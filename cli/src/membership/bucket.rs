@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_client::Client;
-use quorate_protocol::ScopedLevel;
+use quorate_protocol::Level;
 use quorate_protocol::api::bucket::{BucketName, BucketProperties, Counts};
+use quorate_protocol::membership::layout::Scope;
 use quorate_protocol::membership::layout::{
     BucketRefusal, BucketSpec, Clear, ClearRefusal, Feed, FeedChange, Layout, LayoutChange, LayoutRefusal,
 };
@@ -100,7 +101,7 @@ struct Wanted {
     write_mode: Option<WriteMode>,
     /// The level of requests that name none. With `local_quorum`, a client without a region gets `each_quorum`.
     #[arg(long)]
-    level: Option<ScopedLevel>,
+    level: Option<Level>,
     /// Concurrent values that one key may hold.
     #[arg(long, value_name = "COUNT")]
     siblings_max: Option<usize>,
@@ -164,7 +165,7 @@ struct BucketFields {
     #[serde(skip_serializing_if = "Option::is_none")]
     replicas_wanted: Option<u8>,
     write_mode: WriteMode,
-    level: ScopedLevel,
+    level: Level,
     siblings_max: usize,
     blind_writes: bool,
     fsync_before_ack: bool,
@@ -182,7 +183,7 @@ impl Wanted {
         let properties = BucketProperties {
             replicas: self.replicas.as_ref().map_or(bucket.replicas, |it| it.0),
             write_mode: self.write_mode.unwrap_or(bucket.write_mode),
-            level: self.level.map_or(bucket.level, ScopedLevel::base),
+            level: self.level.map_or(bucket.level, Level::base),
             siblings_max: self.siblings_max.unwrap_or(bucket.siblings_max),
             blind_writes: self.blind_writes.unwrap_or(bucket.blind_writes),
             fsync_before_ack: self.fsync_before_ack.unwrap_or(bucket.fsync_before_ack),
@@ -191,7 +192,7 @@ impl Wanted {
             ..bucket
         };
         let copies = self.replicas.as_ref().map_or(copies, |it| it.1.clone());
-        BucketSpec { properties, copies, scope: self.level.map_or(scope, ScopedLevel::scope) }
+        BucketSpec { properties, copies, scope: self.level.map_or(scope, Scope::of) }
     }
 
     fn created(&self, layout: &Layout) -> LayoutChange {
@@ -260,9 +261,9 @@ pub(crate) async fn run(command: &BucketCommand, globals: &Globals) -> Result<Ex
     };
     let shown = layout.buckets().values().filter(|bucket| only.is_none_or(|only| bucket.name == *only));
     for bucket in shown.clone() {
-        let (scope, name) = (layout.regions().level(bucket).scope(), &bucket.name);
-        crate::args::globals::note_empty_region(&client, scope.region());
-        if scope.bound().is_some() && layout.feed(bucket.id).is_none() {
+        let (level, name) = (layout.regions().level(bucket), &bucket.name);
+        crate::args::globals::note_empty_region(&client, level.region());
+        if level.bound().is_some() && layout.feed(bucket.id).is_none() {
             output::note(format_args!("warning: reads run at quorum until `quorate bucket set {name} --feed 1h`"));
         }
     }

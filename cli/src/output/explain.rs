@@ -17,7 +17,7 @@
 use quorate_client::{Error, KeyText};
 use quorate_protocol::api::failure::{After, Micros, Receipt, ReplicaReport, ReplicaStatus};
 use quorate_protocol::membership::layout::Regions;
-use quorate_protocol::{Access, Level, Scope, ScopedLevel};
+use quorate_protocol::{Access, Level};
 use quorate_ring::{NodeId, Partitions, slot_of};
 
 /// The request to explain.
@@ -26,7 +26,6 @@ pub(crate) struct Request<'a> {
     /// The name of the operation: `get`, `put`, `del`, `siblings`.
     pub(crate) operation: &'static str,
     pub(crate) access: Access,
-    pub(crate) scope: Scope,
     pub(crate) bucket: &'a str,
     pub(crate) key: &'a [u8],
     /// How the cluster groups slots into partitions.
@@ -36,14 +35,13 @@ pub(crate) struct Request<'a> {
 /// Explains a request that was answered.
 pub(crate) fn answered(regions: &Regions, request: &Request<'_>, receipt: &Receipt) -> String {
     let Receipt { level, coordinator, epoch, replicas, micros, .. } = receipt;
-    let level = ScopedLevel::new(*level, request.scope);
     let mut lines = vec![
         format!("{} at {level}, bucket {}: answered {}", request.name(), request.bucket, After(*micros)),
         format!("{} at ring epoch {epoch}; {} coordinated", request.placement(replicas), named(regions, *coordinator)),
     ];
     lines.extend(parts(request.access, replicas, regions, Some(*coordinator)));
     lines.push(reached(request.access, receipt));
-    if level == Level::Linearizable {
+    if *level == Level::Linearizable {
         lines.push(decided(request.access, receipt));
     }
     if let Ok(homes) = u8::try_from(replicas.len()) {
@@ -56,7 +54,7 @@ pub(crate) fn answered(regions: &Regions, request: &Request<'_>, receipt: &Recei
 pub(crate) fn failed(regions: &Regions, request: &Request<'_>, level: Option<Level>, error: &Error) -> String {
     let coordinator = if let Error::Failed { coordinator, .. } = error { Some(*coordinator) } else { None };
     let replicas = error.replicas();
-    let at_level = level.map_or_else(String::new, |level| format!(" at {}", ScopedLevel::new(level, request.scope)));
+    let at_level = level.map_or_else(String::new, |level| format!(" at {level}"));
     let first = format!("{}{at_level}, bucket {}: failed, {}", request.name(), request.bucket, error.outcome());
     let mut lines = vec![first, request.placement(replicas)];
     lines.extend(parts(request.access, replicas, regions, coordinator));
@@ -167,14 +165,7 @@ mod tests {
     use crate::error::tests::operation;
 
     fn request(operation: &'static str, access: Access) -> Request<'static> {
-        Request {
-            operation,
-            access,
-            scope: Scope::Cluster,
-            bucket: "default",
-            key: b"cart:7",
-            partitions: Partitions::default(),
-        }
+        Request { operation, access, bucket: "default", key: b"cart:7", partitions: Partitions::default() }
     }
 
     fn report(node: u64, status: ReplicaStatus, micros: u64) -> ReplicaReport {

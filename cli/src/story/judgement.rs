@@ -158,7 +158,7 @@ mod tests {
         let operation = |(at, (act, ending, values, seq)): (usize, &Step)| record::Operation {
             client: 0,
             key: "k".to_owned(),
-            level: Level::Quorum.into(),
+            level: Level::Quorum,
             via: None,
             act: act.clone(),
             call: Duration::from_millis(10 * at as u64 + 1),
@@ -170,7 +170,7 @@ mod tests {
             error: None,
         };
         Run {
-            level: Level::Quorum.into(),
+            level: Level::Quorum,
             clients: vec!["A".to_owned()],
             operations: steps.iter().enumerate().map(operation).collect(),
             stamps: Vec::new(),

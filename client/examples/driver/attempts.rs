@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use quorate_client::{
-    Bucket, Change, Client, End, Error, FeedEvent, Inapplicable, LockError, Read, Reason, ScopedLevel, Session, Token,
+    Bucket, Change, Client, End, Error, FeedEvent, Inapplicable, Level, LockError, Read, Reason, Session, Token,
     TransactionError, TypedError, Update,
 };
 use serde::Deserialize;
@@ -47,7 +47,7 @@ macro_rules! with {
         $options.require_none()?;
         builder
     }};
-    (@level $o:ident, $b:ident) => { $o.parsed::<ScopedLevel>("level")?.into_iter().fold($b, |b, it| b.at_level(it)) };
+    (@level $o:ident, $b:ident) => { $o.parsed::<Level>("level")?.into_iter().fold($b, |b, it| b.at_level(it)) };
     (@session $o:ident, $b:ident) => { $o.session().into_iter().fold($b, |b, it| b.session(it)) };
     (@fence $o:ident, $b:ident) => { $o.parsed::<Token>("fence")?.into_iter().fold($b, |b, it| b.fence(it)) };
     (@ttl $o:ident, $b:ident) => { $o.time("ttl_ms").into_iter().fold($b, |b, it| b.ttl(it)) };

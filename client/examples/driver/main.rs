@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use quorate_client::{
     Body, Bucket, BucketError, Cas, Change, Client, Conflict, ConnectError, CreateBucket, Error, Expect, Fate, Items,
-    Outcome, Read, ScopedLevel, Session, Token, TraceParent, Transaction, TransactionError, Update, Write,
+    Level, Outcome, Read, Session, Token, TraceParent, Transaction, TransactionError, Update, Write,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -99,7 +99,7 @@ impl Driver {
                 return Ok(join_all(request.attempts.iter().map(|it| it.answer(client, &self.sessions))).await.into());
             }
             "create_bucket" => {
-                let level = request.level.as_deref().map(str::parse::<ScopedLevel>).transpose()?;
+                let level = request.level.as_deref().map(str::parse::<Level>).transpose()?;
                 let create = level.into_iter().fold(client.create_bucket(name), CreateBucket::level);
                 let create = request.replicas.into_iter().fold(create, CreateBucket::replicas);
                 feed.into_iter().fold(create, CreateBucket::feed).deadline(deadline).await?;
@@ -115,7 +115,7 @@ impl Driver {
         let kv = client.bucket(request.bucket.as_deref().unwrap_or("default"));
         let kv = request.via.as_deref().map(str::parse).transpose()?.into_iter().fold(kv, Bucket::via);
         let kv = request.resolve.iter().map(|name| values::resolver(name, request.json)).fold(kv, Bucket::resolver);
-        let kv = request.level.as_deref().map(str::parse).transpose()?.into_iter().fold(kv, Bucket::at);
+        let kv = request.level.as_deref().map(str::parse).transpose()?.into_iter().fold(kv, Bucket::at_level);
         let kv = kv.deadline(Duration::from_millis(request.timeout_ms));
         let kv = if request.session { kv.session(&self.session) } else { kv };
         Ok(request.fence.as_deref().map(str::parse::<Token>).transpose()?.into_iter().fold(kv, Bucket::fence))
@@ -157,7 +157,7 @@ impl Driver {
             "count" => json!(try_join_all((0..request.tasks).map(|_| count(&kv, &request))).await?.concat()),
             "transfer" => json!(try_join_all((0..request.tasks).map(|_| transfer(&kv, &request))).await?),
             "call" => request.calls[0].on(&kv).await?,
-            "transaction" => kv.transaction(async |it| in_order(it, &request.calls).await).await?,
+            "transaction" => kv.transact(async |it| in_order(it, &request.calls).await).await?,
             "reads" if request.json => values::json_reads(&kv, key).await?,
             "reads" => values::reads(&kv, key).await?,
             "json_writes" => values::json_writes(&kv, key, &serde_json::from_str(&request.value)?).await?,
@@ -202,7 +202,7 @@ async fn count(kv: &Bucket, request: &Request) -> Result<Vec<i64>, Error> {
 
 #[expect(clippy::result_large_err, reason = "programs match the fields of `TransactionError`, so none can be boxed")]
 async fn transfer(kv: &Bucket, Request { key, to, by, .. }: &Request) -> Result<bool, TransactionError> {
-    kv.transaction(async |transaction| {
+    kv.transact(async |transaction| {
         let left = transaction.number(key).await? - by;
         if left >= 0 {
             transaction.put(key, left.to_string()).incr(to, *by);

@@ -9,15 +9,15 @@ use serde::Serialize;
 #[cfg(doc)]
 use crate::Bucket;
 use crate::{
-    AskFate, Body, Change, Client, Command, Commit, Compare, Error, Feed, Get, Hash, IntoBytes, JsonBucket, List, Lock,
-    Log, NodeId, OpId, Read, Resolver, Scan, ScopedLevel, Session, Set, SortedSet, Token, Transaction,
-    TransactionError, Watch, Write, Written,
+    AskFate, Body, Change, Client, Command, Commit, Compare, Error, Feed, Get, Hash, IntoBytes, JsonBucket, Level,
+    List, Lock, Log, NodeId, OpId, Read, Resolver, Scan, Session, Set, SortedSet, Token, Transaction, TransactionError,
+    Watch, Write, Written,
 };
 
 impl Client {
     /// A client whose operations and buckets have this level. See [`Bucket::at_level`].
     #[must_use]
-    pub fn at_level(&self, level: impl Into<ScopedLevel>) -> Self {
+    pub fn at_level(&self, level: Level) -> Self {
         Self { settings: self.default_bucket().at_level(level).settings, ..self.clone() }
     }
 
@@ -138,17 +138,6 @@ impl Client {
     /// A transaction in one request, see [`Bucket::commit`].
     pub fn commit(&self) -> Commit {
         self.default_bucket().commit()
-    }
-
-    /// Reads, decides and writes as one transaction, see [`Bucket::transaction`].
-    ///
-    /// # Errors
-    /// The same errors as `Bucket::transaction`.
-    pub async fn transaction<T, E: From<TransactionError>>(
-        &self,
-        decide: impl AsyncFnMut(&mut Transaction) -> Result<T, E>,
-    ) -> Result<T, E> {
-        self.default_bucket().transaction(decide).await
     }
 
     /// Several keys as of one moment, see [`Bucket::snapshot`].

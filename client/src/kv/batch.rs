@@ -21,7 +21,7 @@ use quorate_protocol::api::failure::{Failure, Receipt};
 use quorate_protocol::api::validate::{check_key, check_write};
 use quorate_protocol::client::retry::{Alone, Nature};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
-use quorate_protocol::{Access, Attempt, Body, BucketProperties, Level, ScopedLevel};
+use quorate_protocol::{Access, Attempt, Body, BucketProperties, Level};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{WRITES_MAX, WriteContext, WriteReply, WriteRequest, Writes};
 use tarpc::client::RpcError;
@@ -87,7 +87,7 @@ struct Batch<'a> {
     bucket: &'a Bucket,
     snapshot: &'a Snapshot,
     info: &'a BucketProperties,
-    level: ScopedLevel,
+    level: Level,
     pairs: &'a Pairs,
     ttl_ms: Option<u64>,
 }
@@ -103,7 +103,7 @@ impl Batch<'_> {
                 continue;
             }
             let partition = self.snapshot.ring.partitions().of_key(key);
-            let (replicas, _) = self.snapshot.placed(self.info, partition, self.level.scope().region());
+            let (replicas, _) = self.snapshot.placed(self.info, partition, self.level.region());
             let first = replicas.iter().find(|link| link.health.standing(now).answers()).unwrap_or(&replicas[0]);
             let (indexes, bytes) = open.entry(first.node).or_default();
             if indexes.len() == WRITES_MAX || *bytes + value_bytes > CALL_BYTES_MAX {
@@ -138,9 +138,7 @@ impl Batch<'_> {
         let (mut outcomes, mut failed) = (Vec::with_capacity(answers.len()), Vec::new());
         for ((index, write), answer) in writes.zip(answers) {
             match answer {
-                Ok(reply) => {
-                    outcomes.push((index, Ok(Written::new(write.op, self.level.scope(), reply, driven.sendings))))
-                }
+                Ok(reply) => outcomes.push((index, Ok(Written::new(write.op, self.level, reply, driven.sendings)))),
                 Err(failure) => {
                     let alone = driven.leftover.alone(failure.outcome);
                     let outcome = alone.outcome();
@@ -191,7 +189,7 @@ impl Batch<'_> {
 impl Request for Writes {
     type Reply = Vec<Result<WriteReply, Failure>>;
 
-    fn level(&self) -> Option<quorate_protocol::ScopedLevel> {
+    fn level(&self) -> Option<quorate_protocol::Level> {
         self.0.first()?.level
     }
 

@@ -14,7 +14,7 @@ use quorate_protocol::client::idempotency;
 use quorate_protocol::paxos::Function;
 use quorate_protocol::transaction::log::LogChange;
 use quorate_protocol::transaction::votes::Update;
-use quorate_protocol::{Access, Body, Level, OpId, Scope, paxos};
+use quorate_protocol::{Access, Body, Level, OpId, paxos};
 use quorate_rpc::kv::{ChangeReply, ChangeRequest, Changed as Became};
 use serde::Serialize;
 
@@ -176,7 +176,6 @@ pub struct Change<T> {
 
 impl<T> Change<T> {
     fn new(mut target: Target, verb: Verb, change: paxos::Change, read: fn(&ChangeReply) -> Option<T>) -> Self {
-        target.settings.set_scope(Scope::Cluster);
         target.settings.set_level(Level::Linearizable);
         Self { target, verb, change, ttl: None, read, unencodable: None }
     }

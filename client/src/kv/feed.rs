@@ -15,7 +15,7 @@ use quorate_protocol::api::feed::{
 };
 use quorate_protocol::api::range::Range;
 use quorate_protocol::client::retry::Nature;
-use quorate_protocol::{Attempt, Level, Scope, ScopedLevel};
+use quorate_protocol::{Attempt, Level};
 use quorate_ring::PartitionId;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -206,9 +206,7 @@ impl Feed {
         let cursor = self.cursor.as_ref().filter(is_idle).cloned().unwrap_or(Cursor { source, progress, freshness });
         let resolver = self.bucket.settings.resolver.as_ref();
         let events = events.into_iter().map(|(partition, item)| match item {
-            FeedItem::Key(key, read) => {
-                FeedEvent::Key(partition, Read::new(key, Scope::Cluster, *read).resolved_by(resolver))
-            }
+            FeedItem::Key(key, read) => FeedEvent::Key(partition, Read::new(key, None, *read).resolved_by(resolver)),
             FeedItem::TooLarge(key) => FeedEvent::TooLarge(partition, key),
             FeedItem::Reset => FeedEvent::Reset(partition),
             FeedItem::Listed => FeedEvent::Listed(partition),
@@ -298,8 +296,8 @@ struct NextPage(FeedRequest, Freshness);
 impl Request for NextPage {
     type Reply = Option<(FeedReply, Freshness)>;
 
-    fn level(&self) -> Option<ScopedLevel> {
-        Some(Level::Quorum.into())
+    fn level(&self) -> Option<Level> {
+        Some(Level::Quorum)
     }
 
     fn nature(&self) -> Nature {

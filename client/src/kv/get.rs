@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use quorate_protocol::api::collection::{Kind, Outline};
 use quorate_protocol::api::failure::Receipt;
 use quorate_protocol::api::staleness::Staleness;
-use quorate_protocol::{Access, Body, Level, Scope, ScopedLevel, SealedContext};
+use quorate_protocol::{Access, Body, Level, SealedContext};
 use quorate_rpc::kv::{ReadReply, ReadRequest, ScannedValue, Sibling};
 
 use crate::error::{Error, Verb};
@@ -34,20 +34,8 @@ impl Get {
     }
 
     /// The level, instead of the client's or the bucket's: `Level::One`, `Level::LOCAL_QUORUM`, `Level::within(..)`.
-    pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
-        self.target.settings.at_level(level.into());
-        self
-    }
-
-    /// Sets the consistency level of the read. Like [`at_level`](Self::at_level), but takes a level without a scope.
-    pub fn level(mut self, level: Level) -> Self {
+    pub fn at_level(mut self, level: Level) -> Self {
         self.target.settings.set_level(level);
-        self
-    }
-
-    /// Sets the scope: the replicas among which `quorum` needs its majority.
-    pub fn scope(mut self, scope: Scope) -> Self {
-        self.target.settings.set_scope(scope);
         self
     }
 
@@ -83,8 +71,7 @@ impl Get {
         if let Some(guard) = guard {
             guard.remember(reply.context.clone(), !reply.siblings.is_empty());
         }
-        let scope = request.level.map_or(Scope::Cluster, ScopedLevel::scope);
-        Ok(Read::new(target.key, scope, reply).resolved_by(target.settings.resolver.as_ref()))
+        Ok(Read::new(target.key, request.level, reply).resolved_by(target.settings.resolver.as_ref()))
     }
 }
 
@@ -106,18 +93,18 @@ pub struct Read {
     token: Option<Token>,
     unseen: u64,
     is_hidden: bool,
-    scope: Scope,
     staleness: Option<Staleness>,
     receipt: Receipt,
     resolver: Option<Resolver>,
 }
 
 impl Read {
-    pub(crate) fn new(key: Bytes, scope: Scope, reply: ReadReply) -> Self {
+    pub(crate) fn new(key: Bytes, asked: Option<Level>, mut reply: ReadReply) -> Self {
+        reply.receipt.level = asked.map_or(reply.receipt.level, |asked| reply.receipt.level.refined(asked));
         let token = reply.token.map(Token::from);
         let ReadReply { siblings, context, unseen, is_hidden, staleness, receipt, .. } = reply;
         let context = context.into();
-        Self { key, siblings, context, token, unseen, is_hidden, scope, staleness, receipt, resolver: None }
+        Self { key, siblings, context, token, unseen, is_hidden, staleness, receipt, resolver: None }
     }
 
     /// Attaches the resolver with which [`Self::single`] merges the siblings of this read.
@@ -127,12 +114,12 @@ impl Read {
     }
 
     /// Builds the read for a key that a scan found. The read carries the receipt of its page.
-    pub(crate) fn scanned(key: Bytes, found: ScannedValue, (receipt, scope): (&Receipt, Scope)) -> Self {
+    pub(crate) fn scanned(key: Bytes, found: ScannedValue, (receipt, level): (&Receipt, Level)) -> Self {
         let context = found.context.unwrap_or_else(|| SealedContext::from_bytes(Bytes::new()));
         let (siblings, token) = (found.siblings, found.token);
         Self::new(
             key,
-            scope,
+            Some(level),
             ReadReply {
                 siblings,
                 context,
@@ -145,9 +132,9 @@ impl Read {
         )
     }
 
-    /// The level that was reached, with its scope.
-    pub fn level(&self) -> ScopedLevel {
-        ScopedLevel::new(self.receipt.level, self.scope)
+    /// The level that was reached.
+    pub fn level(&self) -> Level {
+        self.receipt.level
     }
 
     /// The value, or `None` if the key is absent or deleted. A collection is one value, see [`Sibling::collection`].

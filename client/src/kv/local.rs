@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_protocol::api::validate::check_key;
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{Attempt, Body, BucketProperties, Level, Scope};
+use quorate_protocol::{Attempt, Body, BucketProperties, Level};
 use quorate_rpc::kv::{WriteContext, WriteRequest};
 
 use crate::error::{Error, Verb};
@@ -39,7 +39,7 @@ impl Bucket {
             ttl_ms: None,
             fence: None,
             context: WriteContext::Blind,
-            level: Some(level.into()),
+            level: Some(level),
             op,
             attempt: Attempt(0),
             session: None,
@@ -55,8 +55,7 @@ impl Bucket {
 
     /// The level of a put, unless that needs a request slot, a check, or more time to begin than usual.
     fn plain_level(&self, info: &BucketProperties, link: &Link) -> Option<Level> {
-        let Settings { level, scope: Scope::Cluster, session: None, fence: None, new_op: None, .. } = self.settings
-        else {
+        let Settings { level, session: None, fence: None, new_op: None, .. } = self.settings else {
             return None;
         };
         let is_quick = link.health.slow_micros(false) <= self.inner.options.begin_micros

@@ -39,7 +39,7 @@ impl Bucket {
     /// # Errors
     /// No majority has answered.
     pub async fn token(&self, key: impl AsRef<[u8]>) -> Result<Token, Error> {
-        let answered = self.query(key, Vec::new()).level(Level::Linearizable).await?;
+        let answered = self.query(key, Vec::new()).at_level(Level::Linearizable).await?;
         Ok(answered.read.token().expect("a linearizable read has a token"))
     }
 }

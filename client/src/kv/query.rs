@@ -20,7 +20,7 @@ use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::version::siblings::Writer;
-use quorate_protocol::{Access, Attempt, Level, Scope, ScopedLevel, Siblings};
+use quorate_protocol::{Access, Attempt, Level, Siblings};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Paging, QueryReply, QueryRequest, ReadReply, ReadRequest};
 use tarpc::client::RpcError;
@@ -56,14 +56,8 @@ pub struct Answered {
 
 impl Ask {
     /// The level, instead of the client's or the bucket's.
-    pub fn level(mut self, level: Level) -> Self {
+    pub fn at_level(mut self, level: Level) -> Self {
         self.target.settings.level = Some(level);
-        self
-    }
-
-    /// Sets the scope: the replicas among which `quorum` needs its majority.
-    pub fn scope(mut self, scope: Scope) -> Self {
-        self.target.settings.scope = scope;
         self
     }
 
@@ -204,7 +198,7 @@ impl Target {
         if let Some(guard) = guard {
             guard.remember(read.context.clone(), !read.siblings.is_empty());
         }
-        let read = Read::new(self.key.clone(), level.map_or(Scope::Cluster, ScopedLevel::scope), read);
+        let read = Read::new(self.key.clone(), level, read);
         Ok((Answered { read, answers }, node.zip(pin)))
     }
 
@@ -246,7 +240,7 @@ impl Request for QueryRequest {
     /// The reply is `None` if the pinned version is gone. That counts as an answer, because no retry helps.
     type Reply = Option<QueryReply>;
 
-    fn level(&self) -> Option<ScopedLevel> {
+    fn level(&self) -> Option<Level> {
         self.read.level
     }
 

@@ -25,7 +25,7 @@ use quorate_protocol::api::failure::{Outcome, Reason, Receipt};
 use quorate_protocol::api::range::{Order, Range};
 use quorate_protocol::api::since::TOO_OLD;
 use quorate_protocol::client::retry::Nature;
-use quorate_protocol::{Access, Attempt, Level, ProtocolVersion, Scope, ScopedLevel};
+use quorate_protocol::{Access, Attempt, Level, ProtocolVersion};
 use quorate_ring::PartitionId;
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ScanReply, ScanRequest, ScannedKey, ScannedValue};
 use tarpc::client::RpcError;
@@ -76,7 +76,7 @@ pub struct Scan<T = Read> {
 /// A key that a scan has found.
 enum Found<'a> {
     /// The key was found on a page of the scan, and comes with the page's receipt.
-    Scanned(Bytes, ScannedValue, (&'a Receipt, Scope), Option<&'a Resolver>),
+    Scanned(Bytes, ScannedValue, (&'a Receipt, Level), Option<&'a Resolver>),
     /// The key was found by a read in the session.
     Read(Read),
 }
@@ -186,20 +186,8 @@ impl<T: Send + 'static> Scan<T> {
     }
 
     /// The level at which each key is read, instead of the bucket's.
-    pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
-        self.bucket.settings.at_level(level.into());
-        self
-    }
-
-    /// Sets the consistency level of the scan. Like [`at_level`](Self::at_level), but takes a level without a scope.
-    pub fn level(mut self, level: Level) -> Self {
+    pub fn at_level(mut self, level: Level) -> Self {
         self.bucket.settings.set_level(level);
-        self
-    }
-
-    /// Sets the scope: the replicas among which `quorum` needs its majority.
-    pub fn scope(mut self, scope: Scope) -> Self {
-        self.bucket.settings.set_scope(scope);
         self
     }
 
@@ -276,10 +264,10 @@ impl<T: Send + 'static> Scan<T> {
     }
 
     fn item(&self, ScannedKey { key, found }: ScannedKey, receipt: &Receipt) -> Result<T, Error> {
-        let (scope, resolver) = (self.bucket.scoped(receipt.level).scope(), self.bucket.settings.resolver.as_ref());
-        let item = |value| (self.item)(Found::Scanned(key.clone(), value, (receipt, scope), resolver));
+        let (level, resolver) = (self.bucket.scoped(receipt.level), self.bucket.settings.resolver.as_ref());
+        let item = |value| (self.item)(Found::Scanned(key.clone(), value, (receipt, level), resolver));
         found.map(item).map_err(|failure| Error::Failed {
-            operation: Box::new(operation(Verb::Get, Subject::Key(key), &self.bucket.name, Some(receipt.level))),
+            operation: Box::new(operation(Verb::Get, Subject::Key(key), &self.bucket.name, Some(level))),
             coordinator: receipt.coordinator,
             failure: Box::new(failure),
             outcome: Outcome::NotApplied,
@@ -300,7 +288,7 @@ impl<T: Send + 'static> Scan<T> {
             return Err(invalid(settings.level, Reason::LimitOfZero));
         }
         let (snapshot, info) = inner.bucket(name, budget).await.map_err(|reason| invalid(settings.level, reason))?;
-        let level = settings.level.or(Some(info.level));
+        let level = Some(settings.scoped(settings.level.unwrap_or(info.level), Some(&info), inner));
         check_level(settings.level, Access::Read, &info).map_err(|reason| invalid(level, reason))?;
         if settings.via.is_some_and(|via| !snapshot.links.contains_key(&via)) {
             return Err(Error::UnknownNode { operation: operation(level) });
@@ -364,7 +352,7 @@ impl<T, E> std::fmt::Debug for Items<T, E> {
 impl Request for ScanRequest {
     type Reply = ScanReply;
 
-    fn level(&self) -> Option<ScopedLevel> {
+    fn level(&self) -> Option<Level> {
         self.level
     }
 

@@ -45,7 +45,7 @@ use poll::{Heard, first_nodes, long_poll};
 use quorate_protocol::api::failure::{Reason, ReplicaStatus};
 use quorate_protocol::client::watch::{Watch as Machine, WatchEffect};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{Dot, Level, Options, Scope, ScopedLevel};
+use quorate_protocol::{Dot, Level, Options};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::Sibling;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -107,20 +107,8 @@ impl Watch {
 
     /// The level at which keys are read, instead of the bucket's. At `linearizable` every reported state was the latest
     /// at some time after its key had changed.
-    pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
-        self.bucket.settings.at_level(level.into());
-        self
-    }
-
-    /// Sets the consistency level of the watch. Like [`at_level`](Self::at_level), but takes a level without a scope.
-    pub fn level(mut self, level: Level) -> Self {
+    pub fn at_level(mut self, level: Level) -> Self {
         self.bucket.settings.set_level(level);
-        self
-    }
-
-    /// Sets the scope: the replicas among which `quorum` needs its majority.
-    pub fn scope(mut self, scope: Scope) -> Self {
-        self.bucket.settings.set_scope(scope);
         self
     }
 

@@ -15,7 +15,7 @@ use quorate_protocol::client::idempotency;
 use quorate_protocol::paxos::Function;
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::transaction::votes::Update;
-use quorate_protocol::{Access, Body, BucketProperties, Dot, Level, OpId, Scope, ScopedLevel, Tick};
+use quorate_protocol::{Access, Body, BucketProperties, Dot, Level, OpId, Tick};
 use quorate_rpc::kv::{ChangeReply, Changed as Became, Edit, WriteContext, WriteReply, WriteRequest};
 use serde::Serialize;
 
@@ -75,20 +75,8 @@ impl Write {
     }
 
     /// The level, instead of the client's or the bucket's: `Level::One`, `Level::LOCAL_QUORUM`, `Level::within(..)`.
-    pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
-        self.target.settings.at_level(level.into());
-        self
-    }
-
-    /// Sets the consistency level of the write. Like [`at_level`](Self::at_level), but takes a level without a scope.
-    pub fn level(mut self, level: Level) -> Self {
+    pub fn at_level(mut self, level: Level) -> Self {
         self.target.settings.set_level(level);
-        self
-    }
-
-    /// Sets the scope: the replicas among which `quorum` needs its majority.
-    pub fn scope(mut self, scope: Scope) -> Self {
-        self.target.settings.set_scope(scope);
         self
     }
 
@@ -239,13 +227,13 @@ impl Write {
             Some(named) => Box::pin(self.with_receipt((named, level.base()), budget, send)).await?,
             None => send(budget).await?,
         };
-        Ok(Written::new(op, level.scope(), reply, sendings))
+        Ok(Written::new(op, level, reply, sendings))
     }
 
     async fn send_checked(
         &self,
         (snapshot, info): (&Snapshot, &BucketProperties),
-        (level, ttl_ms): (ScopedLevel, Option<u64>),
+        (level, ttl_ms): (Level, Option<u64>),
         budget: Budget,
     ) -> Result<Mutated<WriteReply>, Error> {
         let Self { target, verb, body, context, command, .. } = self;
@@ -333,31 +321,22 @@ pub struct Written {
     context: Context,
     token: Option<Token>,
     result: Option<Bytes>,
-    scope: Scope,
     receipt: Receipt,
     sendings: u32,
 }
 
 impl Written {
-    pub(crate) fn new(op: OpId, scope: Scope, reply: WriteReply, sendings: u32) -> Self {
+    pub(crate) fn new(op: OpId, asked: Level, mut reply: WriteReply, sendings: u32) -> Self {
+        reply.receipt.level = reply.receipt.level.refined(asked);
         let token = reply.token.map(Token::from);
         let WriteReply { dot, context, result, receipt, .. } = reply;
-        Self { op, dot, context: context.into(), token, result, scope, receipt, sendings }
+        Self { op, dot, context: context.into(), token, result, receipt, sendings }
     }
 
     /// The result of a change that set a value.
     pub(crate) fn by_change<T>(changed: &Changed<T>) -> Self {
         let (context, receipt) = (changed.context().clone(), changed.receipt().clone());
-        Self {
-            op: changed.op(),
-            dot: None,
-            context,
-            token: Some(changed.token()),
-            result: None,
-            scope: Scope::Cluster,
-            receipt,
-            sendings: 1,
-        }
+        Self { op: changed.op(), dot: None, context, token: Some(changed.token()), result: None, receipt, sendings: 1 }
     }
 
     /// The operation id, the same in every attempt. Do not retry with it: nodes forget the id of an answered
@@ -366,9 +345,9 @@ impl Written {
         self.op
     }
 
-    /// The level that was reached, with its scope.
-    pub fn level(&self) -> ScopedLevel {
-        ScopedLevel::new(self.receipt.level, self.scope)
+    /// The level that was reached.
+    pub fn level(&self) -> Level {
+        self.receipt.level
     }
 
     /// The write's dot, which readers see as [`Sibling::dot`](crate::Sibling::dot). Absent at `linearizable`, which has

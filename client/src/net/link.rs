@@ -23,7 +23,7 @@ use quorate_protocol::api::failure::Micros;
 use quorate_protocol::client::hedging::Verdict;
 use quorate_protocol::membership::layout::Regions;
 use quorate_protocol::membership::remote_clock::RemoteClock;
-use quorate_protocol::{ProtocolVersion, ScopedLevel, Tick};
+use quorate_protocol::{Level, ProtocolVersion, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{self, DialError, Hello, HelloError, HelloRefusal, Welcome, Welcomed};
 use quorate_rpc::kv::{IN_FLIGHT_MAX, KeyValueClient, Topology};
@@ -206,7 +206,7 @@ impl Channel {
     }
 
     /// Puts a level into the form that the node can read.
-    pub(crate) fn adapt(&self, level: &mut Option<ScopedLevel>) {
+    pub(crate) fn adapt(&self, level: &mut Option<Level>) {
         *level = level.map(|level| level.for_version(self.version));
     }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_protocol::membership::layout::Regions;
-use quorate_protocol::{BucketProperties, ScopedLevel};
+use quorate_protocol::{BucketProperties, Level};
 use quorate_ring::{NodeId, PartitionId, PlacementError, Region, Ring, Zone};
 use quorate_rpc::hello::Class;
 use quorate_rpc::kv::{Local, Topology};
@@ -163,7 +163,7 @@ impl Snapshot {
     }
 
     /// Whether an operation at this coordinator may wait for another region.
-    pub(crate) fn is_far(&self, coordinator: NodeId, level: ScopedLevel) -> bool {
+    pub(crate) fn is_far(&self, coordinator: NodeId, level: Level) -> bool {
         let Some(its) = self.regions.of(coordinator) else { return false };
         let is_local = self.region == Some(its) && level.is_local_in(self.region);
         !is_local && self.regions.nodes.values().any(|other| *other != its)

@@ -31,7 +31,7 @@ use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::notes::Notes;
 use quorate_protocol::paxos::Token;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{Attempt, Level, ProtocolVersion, ScopedLevel, SealedContext, Tick};
+use quorate_protocol::{Attempt, Level, ProtocolVersion, SealedContext, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{
     ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, KeyValueRequest, KeyValueResponse, OutcomeReply,
@@ -82,8 +82,8 @@ pub(crate) trait Request: Clone + Send + Sync {
     }
 
     /// Returns the request's level, or `None` if the request uses the bucket's level.
-    fn level(&self) -> Option<ScopedLevel> {
-        Some(Level::Linearizable.into())
+    fn level(&self) -> Option<Level> {
+        Some(Level::Linearizable)
     }
 
     /// Whether all clients should ask the same coordinator first.
@@ -123,7 +123,7 @@ impl KeyRequest for ReadRequest {
     }
 
     fn message(self) -> KeyValueRequest {
-        match self.level.and_then(|level| level.scope().bound()) {
+        match self.level.and_then(|level| level.bound()) {
             Some(_) => KeyValueRequest::ReadBounded { request: self },
             None => KeyValueRequest::Read { request: self },
         }
@@ -143,7 +143,7 @@ impl KeyRequest for ReadRequest {
 impl Request for ReadRequest {
     type Reply = ReadReply;
 
-    fn level(&self) -> Option<ScopedLevel> {
+    fn level(&self) -> Option<Level> {
         self.level
     }
 
@@ -161,7 +161,7 @@ impl Request for ReadRequest {
     }
 
     fn may_hedge(&self, level: Level, _: &Inner) -> bool {
-        self.level.unwrap_or(level.into()) != Level::All
+        self.level.unwrap_or(level) != Level::All
     }
 
     fn receipt(reply: &ReadReply) -> Option<&Receipt> {
@@ -169,7 +169,7 @@ impl Request for ReadRequest {
     }
 
     fn wants_ring_order(&self) -> bool {
-        self.level == Some(Level::Linearizable.into())
+        self.level == Some(Level::Linearizable)
     }
 }
 
@@ -194,7 +194,7 @@ impl Request for WriteRequest {
         self.edit.iter().try_for_each(|edit| since::check_commands(version, std::slice::from_ref(&edit.command)))
     }
 
-    fn level(&self) -> Option<ScopedLevel> {
+    fn level(&self) -> Option<Level> {
         self.level
     }
 
@@ -242,7 +242,7 @@ impl Request for WriteRequest {
     }
 
     fn wants_ring_order(&self) -> bool {
-        self.level == Some(Level::Linearizable.into())
+        self.level == Some(Level::Linearizable)
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::{Actor, Level, Scope, ScopedLevel, SealedContext};
+use quorate_protocol::{Actor, Level, SealedContext};
 use tokio::time::{Instant, sleep};
 
 use super::Session;
@@ -77,12 +77,12 @@ impl Session {
     async fn publish_key(self, bucket: Bucket, key: Bytes, seen: SealedContext, barrier: Barrier) -> Result<(), Error> {
         // Read in a copy of the session: the program has not seen the values that these reads find, so its next write
         // must not replace them.
-        let read = |level, scope| {
+        let read = |level| {
             let copy = Self::new();
             copy.remember(&bucket.name, &key, seen.clone(), true).expect("it is empty");
-            bucket.get(&key).session(&copy).level(level).scope(scope)
+            bucket.get(&key).session(&copy).at_level(level)
         };
-        let found = read(if barrier == Barrier::All { Level::All } else { Level::Quorum }, Scope::Each).await?;
+        let found = read(if barrier == Barrier::All { Level::All } else { Level::EachQuorum }).await?;
         let is_linearizable =
             seen.peek().is_none_or(|it| it.each_actor().any(|actor| matches!(actor, Actor::Chain(_))));
         let snapshot = bucket.inner.snapshot.load_full();
@@ -92,13 +92,13 @@ impl Session {
             let regions =
                 BTreeSet::from_iter(std::mem::take(&mut behind).into_iter().filter_map(|it| snapshot.regions.of(it)));
             for region in regions {
-                read(Level::Quorum, Scope::Region(region)).await?;
+                read(Level::LocalQuorumIn(region)).await?;
             }
         }
         let (r, begun) = (snapshot.bucket(&bucket.name).map_or(1, |it| it.replicas), Instant::now());
         while !behind.is_empty() {
             let left = bucket.time_allowed().saturating_sub(begun.elapsed());
-            let found = read(Level::Counts { r, w: 1 }, Scope::Cluster).deadline(left).await?;
+            let found = read(Level::Counts { r, w: 1 }).deadline(left).await?;
             behind.retain(|node| found.receipt().replicas.iter().any(|it| it.node == *node && it.stale));
             if !behind.is_empty() {
                 sleep(REPAIR_PAUSE).await;
@@ -112,17 +112,17 @@ impl Session {
 }
 
 /// Waits until the replicas that a write at `level` needs show the last linearizable write of a key.
-pub(crate) async fn until_shown(bucket: Bucket, key: &[u8], level: ScopedLevel, budget: Budget) -> Result<(), Error> {
+pub(crate) async fn until_shown(bucket: Bucket, key: &[u8], level: Level, budget: Budget) -> Result<(), Error> {
     let (session, in_time) = (Session::new(), || bucket.clone().deadline(budget.total_left()));
-    let read = |level: ScopedLevel| in_time().get(key).session(&session).at_level(level);
-    read(Level::Quorum.into()).await?;
-    match (level.base(), level.scope()) {
-        (Level::All, _) => session.publish(&in_time(), Barrier::All).await,
-        (_, Scope::Each) => session.publish(&in_time(), Barrier::EachQuorum).await,
-        (Level::Counts { w, .. }, _) => {
+    let read = |level: Level| in_time().get(key).session(&session).at_level(level);
+    read(Level::Quorum).await?;
+    match level {
+        Level::All => session.publish(&in_time(), Barrier::All).await,
+        Level::EachQuorum => session.publish(&in_time(), Barrier::EachQuorum).await,
+        Level::Counts { w, .. } => {
             let mut showing = BTreeSet::new();
             loop {
-                let found = read(Level::Counts { r: w, w: 1 }.into()).await?;
+                let found = read(Level::Counts { r: w, w: 1 }).await?;
                 let replicas = found.receipt().replicas.iter();
                 showing
                     .extend(replicas.filter(|it| it.status == ReplicaStatus::Answered && !it.stale).map(|it| it.node));

@@ -455,7 +455,7 @@ impl Commit {
 
     /// A linearizable read that leaves out the entries of a large collection.
     fn outline(&self, (bucket, key): &Name) -> Ask {
-        Bucket { name: Arc::clone(bucket), ..self.bucket.clone() }.query(key, Vec::new()).level(Level::Linearizable)
+        Bucket { name: Arc::clone(bucket), ..self.bucket.clone() }.query(key, Vec::new()).at_level(Level::Linearizable)
     }
 
     /// Returns the result of a transaction that a key has refused: a repeat if a receipt exists, or else `error`. The

@@ -8,13 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use quorate_protocol::Level;
 use quorate_protocol::api::failure::{Outcome, Reason};
 use quorate_protocol::api::validate::check_function;
 use quorate_protocol::paxos::Function;
 use quorate_protocol::paxos::state::{Inapplicable, number};
 use quorate_protocol::transaction::log;
 use quorate_protocol::transaction::log::{LogChange, Page, Unreadable};
-use quorate_protocol::{Level, Scope, ScopedLevel};
 use tokio::time::{Instant, sleep};
 
 use crate::bucket::Bucket;
@@ -93,21 +93,8 @@ impl Log {
 
     /// Sets the level at which the log's end is read, instead of `linearizable`. Below `quorum` the log may seem
     /// shorter.
-    pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
-        self.bucket.settings.at_level(level.into());
-        self
-    }
-
-    /// Sets the consistency level of this log handle. Like [`at_level`](Self::at_level), but takes a level without a
-    /// scope.
-    pub fn level(mut self, level: Level) -> Self {
+    pub fn at_level(mut self, level: Level) -> Self {
         self.bucket.settings.set_level(level);
-        self
-    }
-
-    /// Sets the scope: the replicas among which `quorum` needs its majority.
-    pub fn scope(mut self, scope: Scope) -> Self {
-        self.bucket.settings.set_scope(scope);
         self
     }
 
@@ -223,11 +210,13 @@ impl Log {
     /// [`LogError`]: it is trimmed, or could not be read.
     pub async fn read(&self, from: u64) -> Result<Vec<Entry>, LogError> {
         self.refuse_idempotency_key(Verb::Get)?;
-        let get = |key: Bytes, level| async move {
-            Ok::<_, Error>(self.bucket.read_without_bound(&key).level(level).await?.values().cloned().collect())
+        let own = self.bucket.settings.level.unwrap_or(Level::Linearizable);
+        // A read at `within:T` could miss the entries of which a watch has told.
+        let own = if own.is_regional() { own } else { own.base() };
+        let get = |key: Bytes, level: Level| async move {
+            Ok::<_, Error>(self.bucket.get(&key).at_level(level.refined(own)).await?.values().cloned().collect())
         };
-        let level = self.bucket.settings.level.unwrap_or(Level::Linearizable);
-        let page = log::read(get, &self.name, (from, level), self.bucket.inner.options.options).await?;
+        let page = log::read(get, &self.name, (from, own.base()), self.bucket.inner.options.options).await?;
         let Page { entries, .. } = page.map_err(|why| LogError::Unreadable { log: self.name.clone(), why })?;
         Ok((from..).zip(entries).map(|(position, value)| Entry { position, value }).collect())
     }
@@ -360,49 +349,11 @@ impl Consumer {
         }
     }
 
-    /// Processes entries like [`Consumer::run`], but accepts a closure that changes its captured variables. If that
-    /// closure borrows, the future cannot be spawned.
-    ///
-    /// # Errors
-    /// As for [`Consumer::run`].
-    pub async fn each<E: From<LogError> + From<TransactionError>>(
-        &self,
-        mut effect: impl AsyncFnMut(&mut Transaction, &Entry) -> Result<(), E>,
-    ) -> Result<Infallible, E> {
-        let mut changes = None;
-        loop {
-            self.until_end(&mut effect).await?;
-            self.log.changed(&mut changes, false).await.map_err(LogError::from)?;
-        }
-    }
-
-    /// Processes entries up to the end of the log like [`Consumer::catch_up`], but accepts the same kind of closure as
-    /// [`Consumer::each`].
-    ///
-    /// # Errors
-    /// As for [`Consumer::run`].
-    pub async fn until_end<E: From<LogError> + From<TransactionError>>(
-        &self,
-        mut effect: impl AsyncFnMut(&mut Transaction, &Entry) -> Result<(), E>,
-    ) -> Result<u64, E> {
-        loop {
-            let step = async |transaction: &mut Transaction| {
-                let (entries, position) = self.next_entries(transaction).await.map_err(Stop::Log)?;
-                for entry in &entries {
-                    effect(transaction, entry).await.map_err(Stop::Effect)?;
-                }
-                Ok(entries.is_empty().then_some(position))
-            };
-            if let Some(end) = end_after(self.log.bucket.transaction(step).await).await? {
-                return Ok(end);
-            }
-        }
-    }
-
     /// Returns the next entries, and the consumer's position before them. The transaction moves the position past these
     /// entries.
     async fn next_entries(&self, transaction: &mut Transaction) -> Result<(Vec<Entry>, u64), LogError> {
-        let read = self.log.bucket.get(&self.key).level(Level::Linearizable).await.map_err(TransactionError::from)?;
+        let read =
+            self.log.bucket.get(&self.key).at_level(Level::Linearizable).await.map_err(TransactionError::from)?;
         let text = read.single().map_err(TransactionError::from)?;
         let position = text.map_or(Some(0), |text| u64::try_from(number(&text).ok()?).ok());
         let no_number = || TransactionError::Inapplicable { key: self.key.clone(), why: Inapplicable::NotANumber };

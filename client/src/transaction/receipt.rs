@@ -201,7 +201,7 @@ impl<'a> Once<'a> {
             let stored = Stored { content: self.content, answer };
             bucket().put(&self.name, stored.value()).context(seen).ttl(receipt::TTL)
         };
-        let reader = if level == Level::Any { bucket().level(Level::One) } else { bucket() };
+        let reader = if level == Level::Any { bucket().at_level(Level::One) } else { bucket() };
         let (mut budget, now_ms) = (self.budget, self.target.inner.now_ms());
         let (read, found) = self.stored(&reader).await?;
         if let Some(stored) = found.as_ref().filter(|stored| !stored.is_refusal()) {

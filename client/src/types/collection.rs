@@ -15,11 +15,11 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{self, Stream, StreamExt, TryStreamExt};
+use quorate_protocol::Level;
 use quorate_protocol::api::collection::query::{Found, Query, Select, Step};
 use quorate_protocol::api::collection::{Collection, Command, Counter, End, Kind, Only, score, score_text};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::paxos::state::number;
-use quorate_protocol::{Level, Scope, ScopedLevel};
 use quorate_rpc::kv::Paging;
 
 use crate::error::{Error, Verb};
@@ -64,23 +64,8 @@ macro_rules! collections {
         impl $kind {
             /// The level, instead of the client's or the bucket's.
             #[must_use]
-            pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
-                self.0.settings.at_level(level.into());
-                self
-            }
-
-            /// Sets the consistency level of this handle. Like [`at_level`](Self::at_level), but takes a level without
-            /// a scope.
-            #[must_use]
-            pub fn level(mut self, level: Level) -> Self {
+            pub fn at_level(mut self, level: Level) -> Self {
                 self.0.settings.set_level(level);
-                self
-            }
-
-            /// Sets the scope: the replicas among which `quorum` needs its majority.
-            #[must_use]
-            pub fn scope(mut self, scope: Scope) -> Self {
-                self.0.settings.set_scope(scope);
                 self
             }
 

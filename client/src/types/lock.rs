@@ -106,7 +106,7 @@ impl Lock {
         let holder = Bytes::from(bucket.inner.client().to_string());
         let on_outage = |error: &Error| tracing::warn!(%error, "cannot know whether a lock is free; still waiting");
         Self {
-            bucket: bucket.level(Level::Linearizable),
+            bucket: bucket.at_level(Level::Linearizable),
             name,
             permits: None,
             holder,

@@ -324,7 +324,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         loop {
             let begun = Instant::now();
             // The values in a conflict would save this read, but they lack the expiry.
-            let read = self.bucket.get(key).level(Level::Linearizable).deadline(left()).await?;
+            let read = self.bucket.get(key).at_level(Level::Linearizable).deadline(left()).await?;
             let (value, body) = self.changed(&read, &mut change)?;
             let token = read.token().expect("a linearizable read tells the token");
             let compared = self.compare(key, token.into(), body).deadline(left()).in_full().await?;

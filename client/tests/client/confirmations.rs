@@ -13,7 +13,7 @@ async fn a_request_takes_along_that_the_one_before_was_answered() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     client.incr("n", 1).await.expect("answered");
-    client.put("k", "v").level(Level::Linearizable).await.expect("answered");
+    client.put("k", "v").at_level(Level::Linearizable).await.expect("answered");
     client.incr("n", 1).await.expect("answered");
     let (_, first) = cluster.next_change().await;
     let (_, second) = cluster.next_write().await;

@@ -25,8 +25,8 @@ use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::version::sealed::{ContextSeal, InvalidContext};
 use quorate_protocol::{
-    Actor, BootId, BucketId, BucketProperties, Context, Dot, KeyEpoch, ProtocolVersion, ScopedLevel, SealedContext,
-    Siblings, Version,
+    Actor, BootId, BucketId, BucketProperties, Context, Dot, KeyEpoch, ProtocolVersion, SealedContext, Siblings,
+    Version,
 };
 use quorate_ring::{Member, Partitions, RingEpoch, RingSpec};
 use quorate_rpc::hello::{self, HelloRefusal, HelloReply, Welcome};
@@ -345,9 +345,9 @@ impl Server {
         }
     }
 
-    fn receipt(&self, level: Option<ScopedLevel>) -> Receipt {
+    fn receipt(&self, level: Option<Level>) -> Receipt {
         let epoch = lock(&self.shared.topology).ring.epoch;
-        let level = level.map_or(Level::Quorum, ScopedLevel::base);
+        let level = level.map_or(Level::Quorum, Level::base);
         Receipt {
             level,
             coordinator: self.node,
@@ -445,8 +445,8 @@ impl KeyValue for Server {
         quorate_rpc::kv::MoveProgress::default()
     }
 
-    async fn doors(self, _: tarpc::context::Context) -> quorate_rpc::kv::ScopedDoors {
-        quorate_rpc::kv::ScopedDoors::default()
+    async fn doors(self, _: tarpc::context::Context) -> quorate_rpc::kv::Doors {
+        quorate_rpc::kv::Doors::default()
     }
 
     async fn copy(self, _: tarpc::context::Context, _: BucketId, _: Bytes) -> Result<Vec<Sibling>, Failure> {
@@ -461,7 +461,7 @@ impl KeyValue for Server {
 
     async fn write(self, _: context::Context, request: WriteRequest) -> Result<WriteReply, Failure> {
         self.play(Seen::Write(self.node, request.clone())).await?;
-        if request.level == Some(Level::Linearizable.into()) {
+        if request.level == Some(Level::Linearizable) {
             let change = Change::Write(request.body.clone());
             let done = lock(&self.shared.store).change(request.bucket, &request.key, &change, request.op)?;
             return Ok(WriteReply {
@@ -487,7 +487,7 @@ impl KeyValue for Server {
     async fn change(self, _: context::Context, request: ChangeRequest) -> Result<ChangeReply, Failure> {
         let scripted = self.play(Seen::Change(self.node, request.clone())).await?;
         let mut store = lock(&self.shared.store);
-        let receipt = self.receipt(Some(Level::Linearizable.into()));
+        let receipt = self.receipt(Some(Level::Linearizable));
         if let Some(changed) = scripted {
             let context = store.seal.seal(request.bucket, &request.key, &Context::empty());
             return Ok(ChangeReply { changed, token: Default::default(), context, session: None, receipt });
@@ -647,8 +647,8 @@ impl Store {
 
     fn read(&self, request: &ReadRequest, receipt: Receipt) -> ReadReply {
         let place = (request.bucket, request.key.clone());
-        let chain = (request.level == Some(Level::Linearizable.into()))
-            .then(|| self.chains.get(&place).cloned().unwrap_or_default());
+        let chain =
+            (request.level == Some(Level::Linearizable)).then(|| self.chains.get(&place).cloned().unwrap_or_default());
         let siblings = match &chain {
             Some(chain) => chain.siblings.clone(),
             None => self.records.get(&place).cloned().unwrap_or_default(),

@@ -47,15 +47,27 @@ async fn a_lock_is_taken_once_and_the_second_is_told_who_holds_it() {
 async fn a_linearizable_read_and_write_tell_the_token_and_others_have_none() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
-    let absent = client.get("k").level(Level::Linearizable).await.expect("answered");
+    let absent = client.get("k").at_level(Level::Linearizable).await.expect("answered");
     assert_eq!(absent.token().expect("there is one of an absent key too").to_string(), "0.0.0.0.0");
     let first = client.cas("k").expect(absent.token().expect("told")).set("a").await.expect("answered");
-    let written = client.put("k", "b").level(Level::Linearizable).await.expect("answered");
+    let written = client.put("k", "b").at_level(Level::Linearizable).await.expect("answered");
     assert!(written.token() > Some(token(&first)));
-    let read = client.get("k").level(Level::Linearizable).await.expect("answered");
+    let read = client.get("k").at_level(Level::Linearizable).await.expect("answered");
     assert_eq!((read.token(), read.single().expect("one").as_deref()), (written.token(), Some(&b"b"[..])));
     assert_eq!(client.get("k").await.expect("answered").token(), None);
     assert_eq!(client.put("k", "c").await.expect("answered").token(), None);
+}
+
+#[tokio::test]
+async fn receipts_and_errors_name_the_level_that_was_asked_for() {
+    let mut cluster = Cluster::start(3).await;
+    let client = cluster.client().await;
+    for level in [Level::LOCAL_QUORUM, Level::EACH_QUORUM] {
+        assert_eq!(client.put("k", "v").at_level(level).await.expect("answered").receipt().level, level);
+        assert_eq!(client.get("k").at_level(level).await.expect("answered").receipt().level, level);
+        let error = client.get("").at_level(level).await.expect_err("the key is empty");
+        assert!(error.to_string().contains(&format!(" at {level}")), "{error}");
+    }
 }
 
 #[tokio::test]
@@ -69,7 +81,7 @@ async fn functions_return_what_they_made_of_the_value() {
     assert_eq!(client.append("n", "0").await.expect("answered"), 3);
     let full = client.incr("n", 1).in_full().await.expect("answered");
     assert_eq!((full.value, full.receipt().level, full.receipt().rounds), (101, Level::Linearizable, 1));
-    client.put("text", "abc").level(Level::Linearizable).await.expect("answered");
+    client.put("text", "abc").at_level(Level::Linearizable).await.expect("answered");
     let error = client.incr("text", 1).await.expect_err("no number");
     assert_eq!(error.reason(), Some(&Reason::Inapplicable { why: Inapplicable::NotANumber }));
     assert_eq!((error.outcome(), error.is_retryable()), (Outcome::NotApplied, false), "{error}");
@@ -85,9 +97,9 @@ async fn linearizable_operations_go_to_the_first_home_replica_and_then_to_the_ne
         let homes = client.ring().preference_list(3, key.as_bytes()).expect("made for three").clone();
         client.incr(&key, 1).await.expect("answered");
         assert_eq!(cluster.next_change().await.0, homes.first());
-        client.put(&key, "1").level(Level::Linearizable).await.expect("answered");
+        client.put(&key, "1").at_level(Level::Linearizable).await.expect("answered");
         assert_eq!(cluster.next_write().await.0, homes.first());
-        client.get(&key).level(Level::Linearizable).await.expect("answered");
+        client.get(&key).at_level(Level::Linearizable).await.expect("answered");
         assert_eq!(cluster.next_read().await.0, homes.first());
     }
     let homes = client.ring().preference_list(3, b"k").expect("made for three").clone();
@@ -118,7 +130,7 @@ async fn a_retried_change_keeps_its_name_and_is_applied_once() {
 async fn a_linearizable_put_says_nothing_of_when_it_must_begin() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
-    client.put("k", "v").level(Level::Linearizable).await.expect("answered");
+    client.put("k", "v").at_level(Level::Linearizable).await.expect("answered");
     assert_eq!(cluster.next_write().await.1.begin_by, None);
     cluster.change(|topology| topology.buckets[0].level = Level::Linearizable);
     assert!(client.refresh().await);
@@ -126,7 +138,7 @@ async fn a_linearizable_put_says_nothing_of_when_it_must_begin() {
     let (_, request) = cluster.next_write().await;
     assert_eq!(
         (request.level, request.begin_by),
-        (Some(Level::Linearizable.into()), None),
+        (Some(Level::Linearizable), None),
         "by the bucket's level, which is said then"
     );
 }
@@ -252,10 +264,13 @@ async fn what_does_not_go_together_is_refused_before_anything_is_sent() {
     let lin_only = client.bucket(LIN_ONLY);
     let errors: [(Error, &str); 4] = [
         (
-            client.put("k", "v").level(Level::Linearizable).context(&context).await.expect_err("a context"),
+            client.put("k", "v").at_level(Level::Linearizable).context(&context).await.expect_err("a context"),
             "takes no context",
         ),
-        (client.delete("k").level(Level::Linearizable).concurrent().await.expect_err("concurrent"), "takes no context"),
+        (
+            client.delete("k").at_level(Level::Linearizable).concurrent().await.expect_err("concurrent"),
+            "takes no context",
+        ),
         (lin_only.put("k", "v").await.expect_err("eventual"), "takes linearizable writes only"),
         (
             client.cas("k").expect(Expect::Absent).set(vec![0; 1024 * 1024 + 1]).await.expect_err("large"),
@@ -267,7 +282,7 @@ async fn what_does_not_go_together_is_refused_before_anything_is_sent() {
         assert_eq!((error.outcome(), error.is_retryable()), (Outcome::NotApplied, false));
     }
     assert!(cluster.rest().is_empty());
-    lin_only.put("k", "v").level(Level::Linearizable).await.expect("it takes those");
+    lin_only.put("k", "v").at_level(Level::Linearizable).await.expect("it takes those");
     lin_only.cas("k").expect(Expect::value("v")).set("w").await.expect("and these");
 }
 
@@ -288,7 +303,7 @@ async fn many_updates_of_one_key_that_name_no_level_come_to_their_turn_and_lose_
         let updated = update.await.expect("no panic").unwrap_or_else(|error| panic!("{error}"));
         assert!(updated.written.token().is_some());
     }
-    let counts = one.default_bucket().level(Level::Linearizable).deadline(PATIENCE).json::<u32>();
+    let counts = one.default_bucket().at_level(Level::Linearizable).deadline(PATIENCE).json::<u32>();
     let read = counts.read("n").await.expect("answered");
     assert_eq!((read.value, read.siblings), (Some(40), 1));
     let expected = counts.expect_value(&40).expect("a number");

@@ -326,7 +326,7 @@ async fn a_write_under_a_given_name_is_a_retry_from_its_first_sending() {
 #[tokio::test]
 async fn linearizable_writes_in_flight_have_lanes_of_their_own_and_give_them_back() {
     let mut cluster = Cluster::start(1).await;
-    let client = cluster.client_with(|builder| builder.level(Level::Linearizable)).await;
+    let client = cluster.client_with(|builder| builder.at_level(Level::Linearizable)).await;
     let (decide, decision) = oneshot::channel();
     cluster.script([Script::Wait(decision)]);
     let waiting = tokio::spawn(client.put("a", "v").into_future());

@@ -118,8 +118,8 @@ async fn impossible_requests_are_refused_before_anything_is_sent() {
         client.put("", "v").await.expect_err("empty"),
         client.get(vec![b'k'; 1025]).await.expect_err("long"),
         client.put("k", vec![0; 1024 * 1024 + 1]).await.expect_err("large"),
-        client.get("k").level(Level::Any).await.expect_err("no such read"),
-        client.put("k", "v").level(Level::Counts { r: 5, w: 5 }).await.expect_err("one replica"),
+        client.get("k").at_level(Level::Any).await.expect_err("no such read"),
+        client.put("k", "v").at_level(Level::Counts { r: 5, w: 5 }).await.expect_err("one replica"),
     ];
     for error in errors {
         assert!(matches!(error, Error::Invalid { .. }), "{error}");

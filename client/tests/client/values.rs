@@ -47,7 +47,7 @@ async fn an_update_merges_siblings_and_replaces_what_it_has_read() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let union = |a: BTreeSet<String>, b: BTreeSet<String>| &a | &b;
-    let carts = client.default_bucket().level(Level::Quorum).json::<BTreeSet<String>>().resolve_with(union);
+    let carts = client.default_bucket().at_level(Level::Quorum).json::<BTreeSet<String>>().resolve_with(union);
     let add = |item: &'static str| {
         move |cart: Option<BTreeSet<String>>| {
             let mut cart = cart.unwrap_or_default();
@@ -68,7 +68,7 @@ async fn an_update_merges_siblings_and_replaces_what_it_has_read() {
 async fn an_update_reads_again_when_the_key_had_too_many_siblings_and_stops_when_it_does_not_know() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
-    let numbers = client.default_bucket().level(Level::Quorum).json::<u32>().resolve_with(u32::max);
+    let numbers = client.default_bucket().at_level(Level::Quorum).json::<u32>().resolve_with(u32::max);
     let sealed = client.get("k").await.expect("answered").context().sealed().clone();
     let too_many = Failure::refused(Reason::TooManySiblings { siblings_max: 2, context: sealed });
     cluster.script([Script::Do, Script::Fail(too_many)]);
@@ -91,7 +91,7 @@ async fn an_update_reads_again_when_the_key_had_too_many_siblings_and_stops_when
 async fn siblings_without_a_resolver_and_values_of_another_type_are_typed_errors() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
-    let numbers = client.default_bucket().level(Level::Quorum).json::<u32>();
+    let numbers = client.default_bucket().at_level(Level::Quorum).json::<u32>();
     client.put("text", "\"three\"").await.expect("answered");
     let error = numbers.get("text").await.expect_err("no number");
     assert!(matches!(error, TypedError::Decode { .. }), "{error}");

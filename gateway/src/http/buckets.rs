@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::StatusCode;
-use quorate_client::{BucketError, BucketProblem, Client, CreateBucket, EnableFeed, Outcome, Reason, ScopedLevel};
+use quorate_client::{BucketError, BucketProblem, Client, CreateBucket, EnableFeed, Level, Outcome, Reason};
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
@@ -32,7 +32,7 @@ struct BucketPath {
 struct BucketSettings {
     /// The level of requests that name none, `quorum` by default.
     #[schema(value_type = Option<String>, example = "linearizable")]
-    level: Option<ScopedLevel>,
+    level: Option<Level>,
     /// How many nodes keep a copy of each key. By default as many as in the bucket `default`.
     #[schema(minimum = 1, maximum = 7)]
     replicas: Option<u8>,

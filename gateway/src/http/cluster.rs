@@ -10,7 +10,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use futures::future::{join, join_all};
 use futures::stream::unfold;
-use quorate_client::{BucketProperties, Level, NodeId, Scope, ScopedLevel, Status};
+use quorate_client::{BucketProperties, Level, NodeId, Status};
 use quorate_protocol::membership::layout::Site;
 use quorate_protocol::quorum::ladder;
 use quorate_ring::Copies;
@@ -158,10 +158,10 @@ impl Gateway {
         self.client.refresh().await;
         let layout = self.node.layout();
         let regions = layout.regions();
-        let is_shown = |bucket: &BucketProperties, level: &ScopedLevel| match level.scope() {
-            Scope::Local => self.node.region().is_some(),
-            Scope::Each => !regions.nodes.is_empty(),
-            Scope::Within(_) => layout.feed(bucket.id).is_some(),
+        let is_shown = |bucket: &BucketProperties, level: &Level| match level {
+            Level::LocalQuorum => self.node.region().is_some(),
+            Level::EachQuorum => !regions.nodes.is_empty(),
+            Level::Within(_) => layout.feed(bucket.id).is_some(),
             _ => !matches!(level.base(), Level::Any | Level::Counts { .. }),
         };
         let copies = |bucket| regions.copies.get(&bucket).into_iter().flat_map(Copies::iter);

@@ -45,7 +45,7 @@ pub(super) async fn entries(request: ApiRequest) -> Result<Response, Problem> {
     let (bucket, session) = request.bucket_in_session(&bucket)?;
     check_room(session.as_ref(), &key)?;
     let read = read_page(&bucket, &key, cursor, limit).await;
-    let answer = match read.map_err(|error| Problem::from(error).through(&bucket))?.1 {
+    let answer = match read?.1 {
         Ok(Some(page)) => Ok(Json(Entries {
             kind: page.kind.name(),
             count: page.count,

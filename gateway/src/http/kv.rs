@@ -10,8 +10,8 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::FutureExt;
 use quorate_client::{
-    Body, Bucket, Cas, Change, Context, Expect, Get, Level, MediaType, Read, Receipt, ReplicaStatus, ScopedLevel,
-    Sibling, Token, Write,
+    Body, Bucket, Cas, Change, Context, Expect, Get, Level, MediaType, Read, Receipt, ReplicaStatus, Sibling, Token,
+    Write,
 };
 use quorate_protocol::admission::users::UserName;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
@@ -133,7 +133,6 @@ pub(super) async fn get(request: ApiRequest) -> Result<Response, Problem> {
 /// A read that has not begun. It refers to no byte of its request, so the connection can use its buffer again.
 pub(super) struct Reading {
     read: <Get as IntoFuture>::IntoFuture,
-    bucket: Bucket,
     session: Option<SessionToken>,
     condition: Option<Box<Condition>>,
     wants_parts: bool,
@@ -155,7 +154,6 @@ impl Reading {
         Ok(Self {
             read: bucket.get(key).into_future(),
             condition,
-            bucket,
             session,
             wants_parts,
             takes_siblings: asks || !request.gateway().node.layout().version().has_plain_values(),
@@ -165,7 +163,7 @@ impl Reading {
 
     pub(super) fn answer(self) -> impl Future<Output = Result<Response, Problem>> {
         self.read.map(move |read| {
-            let read = read.map_err(|error| Problem::from(error).through(&self.bucket))?;
+            let read = read?;
             let unmet = self.condition.and_then(|condition| condition.unmet(&read));
             let mut response = match read.siblings() {
                 [] => Problem::new(StatusCode::NOT_FOUND, "the key has no value").into_response(),
@@ -236,7 +234,7 @@ async fn write(request: &ApiRequest, body: Body) -> Result<Response, Problem> {
         Some(condition) => Box::pin(options.write_if(&condition, fenced, &key, body)).await,
         None => options.write(fenced, &key, body).await,
     };
-    let Done { context, token, receipt } = written.map_err(|problem| problem.through(&bucket))?;
+    let Done { context, token, receipt } = written?;
     let mut response = StatusCode::NO_CONTENT.into_response();
     describe(response.headers_mut(), &context, token, bucket.scoped(receipt.level), &receipt);
     add_session(response.headers_mut(), session);
@@ -400,7 +398,7 @@ fn multipart(siblings: &[Sibling]) -> Response {
     (StatusCode::MULTIPLE_CHOICES, [(CONTENT_TYPE, media_type)], body).into_response()
 }
 
-fn describe(headers: &mut HeaderMap, context: &Context, token: Option<Token>, level: ScopedLevel, receipt: &Receipt) {
+fn describe(headers: &mut HeaderMap, context: &Context, token: Option<Token>, level: Level, receipt: &Receipt) {
     // One allocation for three headers.
     let mut text = String::with_capacity(192);
     write!(text, "{level}").expect("a string takes everything");

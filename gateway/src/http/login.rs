@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use parking_lot::Mutex;
-use quorate_client::{Client, ScopedLevel};
+use quorate_client::{Client, Level};
 use quorate_protocol::admission::users::Principal;
 use quorate_rpc::login::{Login, LoginRefusal};
 use quorate_server::ConnectionSlot;
@@ -19,7 +19,7 @@ use super::problem::Problem;
 pub(super) struct Caller {
     pub(super) gateway: Arc<Gateway>,
     /// The default level of the listener.
-    pub(super) level: Option<ScopedLevel>,
+    pub(super) level: Option<Level>,
     pub(super) visit: Arc<ConnectionSlot>,
     pub(super) principal: Principal,
     /// A client with the rights of the caller's login.
@@ -38,7 +38,7 @@ pub(super) struct Logins {
 impl Logins {
     pub(super) fn new(
         gateway: &Arc<Gateway>,
-        level: Option<ScopedLevel>,
+        level: Option<Level>,
         visit: Arc<ConnectionSlot>,
         certified: Principal,
     ) -> Self {

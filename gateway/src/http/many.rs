@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
-use quorate_client::{Body, Bucket, Scan, ScopedLevel};
+use quorate_client::{Body, Bucket, Level, Scan};
 use quorate_protocol::bounded::at_most;
 use quorate_server::Unread;
 use serde::{Deserialize, Serialize};
@@ -137,7 +137,7 @@ struct Operation {
 struct Checked {
     bucket: String,
     key: Bytes,
-    level: Option<ScopedLevel>,
+    level: Option<Level>,
     write: Option<(Body, WriteOptions)>,
 }
 
@@ -216,7 +216,7 @@ impl Checked {
         let is_full = || held.lock().grow(0) > BATCH_BYTES_MAX;
         let mut item = Item::named(&self.key);
         // The deadline of the request also ends the operations that begin late.
-        let bucket = request.bucket(&self.bucket).map(|bucket| self.level.into_iter().fold(bucket, Bucket::at));
+        let bucket = request.bucket(&self.bucket).map(|bucket| self.level.into_iter().fold(bucket, Bucket::at_level));
         let status = match (bucket, self.write) {
             (Err(problem), _) => Err(problem),
             (Ok(bucket), Some((body, options))) => options.write(bucket, &self.key, body).await.map(|done| {

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::response::{IntoResponse, Response};
-use quorate_client::{Bucket, Error, Inapplicable, Level, Reason};
+use quorate_client::{Error, Inapplicable, Reason};
 use serde::Serialize;
 use utoipa::openapi::{Content, OpenApi, Ref, ResponseBuilder};
 use utoipa::{Modify, ToSchema};
@@ -78,12 +78,6 @@ impl Problem {
     pub(super) fn new(status: StatusCode, detail: impl Display) -> Self {
         let (title, detail) = (status.canonical_reason().unwrap_or_default(), detail.to_string());
         Self(Box::new(Fields { title, status: status.as_u16(), detail, outcome: "not_applied", ..Fields::default() }))
-    }
-
-    /// Adapts the problem to an operation through `bucket`, so that the detail names the scope of the level.
-    pub(super) fn through(mut self, bucket: &Bucket) -> Self {
-        self.0.detail = bucket.scoped(Level::Quorum).scope().named_in(&self.0.detail);
-        self
     }
 
     /// A later holder of the lock has written the key.

@@ -15,7 +15,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use percent_encoding::percent_decode;
-use quorate_client::{Bucket, BucketProperties, Client, Level, Reason, ScopedLevel, Token};
+use quorate_client::{Bucket, BucketProperties, Client, Level, Reason, Token};
 use quorate_server::Unread;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -74,7 +74,7 @@ pub(super) struct Named {
     /// the level of the listener or of the bucket counts.
     #[param(rename = "Quorate-Level", value_type = Option<String>, nullable = false, example = "quorum")]
     #[param(pattern = "^(any|one|(local_|each_)?quorum|all|linearizable|r[1-7]w[1-7]|within:[0-9]+(ms|s|m|min|h))$")]
-    pub(super) level: Option<ScopedLevel>,
+    pub(super) level: Option<Level>,
 }
 
 /// The session of a request.
@@ -295,12 +295,12 @@ impl ApiRequest {
     }
 
     fn with_level_and_deadline(&self, bucket: Bucket) -> Result<Bucket, Problem> {
-        let bucket = self.level()?.into_iter().fold(bucket, Bucket::at);
+        let bucket = self.level()?.into_iter().fold(bucket, Bucket::at_level);
         Ok(self.time_left()?.into_iter().fold(bucket, Bucket::deadline))
     }
 
     /// The level of the request, or else of its listener.
-    pub(super) fn level(&self) -> Result<Option<ScopedLevel>, Problem> {
+    pub(super) fn level(&self) -> Result<Option<Level>, Problem> {
         Ok(self.head.named()?.level.or(self.caller.level))
     }
 

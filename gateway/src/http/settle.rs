@@ -105,7 +105,7 @@ async fn by_op(request: &ApiRequest, op: OpId, names: &[Name]) -> Result<Fate, P
         Err(error) if error.reason() == Some(&Reason::OtherKeys) => {
             // A linearizable read resolves the transaction that writes its key.
             for (bucket, key) in &others {
-                request.bucket(bucket)?.query(key, Vec::new()).level(Level::Linearizable).await?;
+                request.bucket(bucket)?.query(key, Vec::new()).at_level(Level::Linearizable).await?;
             }
             Ok(ask(&others).await?.unwrap_or(Fate::Unknown(UnknownWhy::NotContained)))
         }

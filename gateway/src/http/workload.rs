@@ -12,7 +12,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures::StreamExt;
 use futures::stream::{iter, select_all, unfold};
-use quorate_client::{Bucket, Error, Level, NodeId, Outcome, Scope, ScopedLevel};
+use quorate_client::{Bucket, Error, Level, NodeId, Outcome};
 use quorate_protocol::membership::layout::Regions;
 use quorate_rpc::kv::Local;
 use serde::Serialize;
@@ -58,7 +58,7 @@ pub(super) struct Probe {
 /// The key of one level.
 struct Counter {
     bucket: Bucket,
-    level: ScopedLevel,
+    level: Level,
     regions: Arc<Regions>,
     key: String,
     acknowledged: AtomicU64,
@@ -88,15 +88,15 @@ pub(super) async fn run(request: ApiRequest) -> Result<Response, Problem> {
     let mut readers = replicas_of(&prefix);
     readers.sort();
     let mut clients = Vec::new();
-    let (regions, mut levels) = (gateway.client.regions(), LEVELS.map(ScopedLevel::from).to_vec());
+    let (regions, mut levels) = (gateway.client.regions(), LEVELS.to_vec());
     if regions.copies.contains_key(&bucket.id) {
-        levels.extend([Scope::Local, Scope::Each].map(|scope| ScopedLevel::new(Level::Quorum, scope)));
+        levels.extend([Level::LocalQuorum, Level::EachQuorum]);
     }
     if gateway.node.layout().feed(bucket.id).is_some() {
-        levels.extend(quorate_protocol::quorum::ladder::examples().filter(|level| level.scope().bound().is_some()));
+        levels.extend(quorate_protocol::quorum::ladder::examples().filter(|level| level.bound().is_some()));
     }
     for level in levels.iter().copied() {
-        let bucket = gateway.client.default_bucket().level(level.base()).deadline(DEADLINE);
+        let bucket = gateway.client.default_bucket().deadline(DEADLINE);
         let (regions, key) = (Arc::clone(&regions), format!("{prefix}{level}"));
         let counter = Arc::new(Counter { bucket, level, regions, key, acknowledged: 0.into() });
         for (node, writes) in readers.iter().map(|node| (*node, false)).chain([(writer, true)]) {
@@ -119,11 +119,11 @@ pub(super) async fn run(request: ApiRequest) -> Result<Response, Problem> {
 impl Counter {
     async fn probe(&self, node: NodeId, writes: bool) -> Probe {
         let (begun, known) = (Instant::now(), self.acknowledged.load(Ordering::Relaxed));
-        let scope = match self.level.scope() {
-            Scope::Local => self.regions.of(node).map_or(Scope::Each, Scope::Region),
-            scope => scope,
+        let level = match self.level {
+            Level::LocalQuorum => self.regions.of(node).map_or(Level::EachQuorum, Level::LocalQuorumIn),
+            level => level,
         };
-        let bucket = self.bucket.clone().scope(scope).via(node);
+        let bucket = self.bucket.clone().at_level(level).via(node);
         let value = if writes { self.write(bucket, known + 1).await } else { self.read(bucket).await };
         let behind = value.as_ref().map_or(0, |value| known.saturating_sub(*value));
         Probe {

@@ -24,12 +24,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_client::{BucketProperties, Client, Level, NodeId, Reason, Scope, ScopedLevel};
+use quorate_client::{BucketProperties, Client, Level, NodeId, Reason};
 use quorate_protocol::admission::users::{Principal, Right};
 use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_protocol::{BucketId, BucketName, ProtocolVersion};
 use quorate_ring::Partitions;
-use quorate_rpc::kv::{Local, ScopedDoors};
+use quorate_rpc::kv::{Doors, Local};
 use quorate_server::{LocalNode, Reservation};
 use tokio::time::Instant;
 
@@ -86,7 +86,7 @@ pub(crate) struct Gateway {
     /// The entry name that each cursor of a collection scan stands for, by bucket, key and cursor.
     pub(crate) entry_cursors: Cache<(String, blake3::Hash, u64), Bytes, CURSORS_KEPT>,
     /// The addresses of all nodes that answer.
-    pub(crate) addresses: Cached<Vec<(NodeId, ScopedDoors)>>,
+    pub(crate) addresses: Cached<Vec<(NodeId, Doors)>>,
     /// The hosts that have asked for the slot map.
     pub(crate) hosts_with_map: Cache<IpAddr, (), CURSORS_KEPT>,
     /// The number of keys in each database, as last counted for `INFO`.
@@ -157,11 +157,11 @@ impl Gateway {
     /// The level of commands in database `db` if neither connection nor listener names one: `linearizable`. `None`
     /// leaves the level to a bucket that names a weaker one than `quorum`, and to any bucket until the upgrade is
     /// finalised.
-    pub(crate) fn default_level(&self, db: usize) -> Option<ScopedLevel> {
+    pub(crate) fn default_level(&self, db: usize) -> Option<Level> {
         let layout = self.node.layout();
         let of_bucket = layout.regions().level(layout.buckets().get(&self.bucket_ids[db])?);
-        let is_weaker = of_bucket.is_weak_or_local() || matches!(of_bucket.scope(), Scope::Within(_));
-        (layout.version().has_linearizable_defaults() && !is_weaker).then_some(Level::Linearizable.into())
+        let is_weaker = of_bucket.is_weak_or_local() || of_bucket.bound().is_some();
+        (layout.version().has_linearizable_defaults() && !is_weaker).then_some(Level::Linearizable)
     }
 
     /// Reserves memory for cells and replies during their write. A command of a few bytes can make a large value.
@@ -172,14 +172,14 @@ impl Gateway {
     }
 
     /// Whether a caller in database `db` may be shown the newest of a key's siblings: only below `linearizable`.
-    pub(crate) fn may_show_newest(&self, db: usize, level: Option<ScopedLevel>) -> bool {
+    pub(crate) fn may_show_newest(&self, db: usize, level: Option<Level>) -> bool {
         let layout = self.node.layout();
-        let level = level.map(ScopedLevel::base).or_else(|| Some(layout.buckets().get(&self.bucket_ids[db])?.level));
+        let level = level.map(Level::base).or_else(|| Some(layout.buckets().get(&self.bucket_ids[db])?.level));
         level != Some(Level::Linearizable) || !layout.version().has_plain_values()
     }
 
     /// The client of a caller in database `db` at `level`.
-    pub(crate) fn client_for(&self, (principal, db): (&Principal, usize), level: Option<ScopedLevel>) -> Client {
+    pub(crate) fn client_for(&self, (principal, db): (&Principal, usize), level: Option<Level>) -> Client {
         if self.may_show_newest(db, level) { &self.clients } else { &self.clients_with_hidden }.of(principal)
     }
 

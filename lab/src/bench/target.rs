@@ -35,11 +35,11 @@ impl ClientTarget {
 
 impl Target for ClientTarget {
     async fn get(&mut self, key: Bytes) -> Answer {
-        Answer::of(&self.bucket.get(key).level(self.level.read.base()).scope(self.level.read.scope()).await)
+        Answer::of(&self.bucket.get(key).at_level(self.level.read).await)
     }
 
     async fn put(&mut self, key: Bytes, value: Bytes) -> Answer {
-        Answer::of(&self.bucket.put(key, value).level(self.level.write.base()).scope(self.level.write.scope()).await)
+        Answer::of(&self.bucket.put(key, value).at_level(self.level.write).await)
     }
 
     async fn cas(&mut self, key: Bytes, expect: Expect, value: Bytes) -> Answer {

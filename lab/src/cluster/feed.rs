@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, ScopedLevel, Staleness};
+use quorate_client::{Client, Level, Staleness};
 use quorate_protocol::BucketName;
 use quorate_protocol::membership::layout::{FeedChange, LayoutChange};
 use quorate_rpc::kv::LayoutRequest;
@@ -39,10 +39,10 @@ impl Cluster {
 }
 
 /// Reads a key through every node until none is behind, for ten seconds at most. A replica polls only after a read.
-pub async fn until_local(client: &Client, level: ScopedLevel, key: impl AsRef<[u8]>) {
+pub async fn until_local(client: &Client, level: Level, key: impl AsRef<[u8]>) {
     let begun = Instant::now();
     for node in client.nodes() {
-        let bucket = client.default_bucket().at(level).via(node);
+        let bucket = client.default_bucket().at_level(level).via(node);
         let is_behind = |read: quorate_client::Read| matches!(read.staleness(), Some(Staleness::Behind { .. }));
         while bucket.get(&key).await.is_ok_and(is_behind) && begun.elapsed() < PATIENCE {
             sleep(PAUSE).await;

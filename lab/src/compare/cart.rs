@@ -100,7 +100,7 @@ pub async fn run(
             // The first read brings all replicas to the same state; the second decides the operations that were left
             // open.
             let read = async {
-                bucket.get(&key).level(Level::All).await.and(bucket.get(&key).level(Level::Linearizable).await)
+                bucket.get(&key).at_level(Level::All).await.and(bucket.get(&key).at_level(Level::Linearizable).await)
             };
             match read.await {
                 Ok(read) => there.extend(items(&read).into_iter().map(|item| (key.clone(), item))),
@@ -221,8 +221,7 @@ impl Shopper {
         } else {
             Command::Remove { kind, names: vec![field] }
         };
-        let written =
-            self.bucket.edit(key, command).level(self.level.write.base()).scope(self.level.write.scope()).await?;
+        let written = self.bucket.edit(key, command).at_level(self.level.write).await?;
         Ok(Some(match adds {
             true => Item::In { was_retried: written.sendings() > 1 },
             false => Item::Out { was_seen: written.result().is_some_and(|removed| removed == "1") },
@@ -231,20 +230,14 @@ impl Shopper {
 
     /// Adds or removes an item in a cart that is one value. Returns `None` upon a conflict.
     async fn in_value(&self, key: &str, number: u64, adds: bool) -> Result<Option<Item>, Error> {
-        let read = self.bucket.get(key).level(self.level.read.base()).scope(self.level.read.scope()).await?;
+        let read = self.bucket.get(key).at_level(self.level.read).await?;
         let mut items = items(&read);
         let was_seen = items.remove(&number);
         items.extend(adds.then_some(number));
         let value = items.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
         let is_done = match read.token().filter(|_| self.level.write == Level::Linearizable) {
             Some(token) => self.bucket.cas(key).expect(token).set(value).await?.is_applied(),
-            None => self
-                .bucket
-                .put(key, value)
-                .level(self.level.write.base())
-                .scope(self.level.write.scope())
-                .await
-                .map(|_| true)?,
+            None => self.bucket.put(key, value).at_level(self.level.write).await.map(|_| true)?,
         };
         Ok(is_done.then_some(if adds { Item::In { was_retried: false } } else { Item::Out { was_seen } }))
     }

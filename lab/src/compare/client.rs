@@ -105,7 +105,7 @@ impl Worker {
 
     async fn read(&mut self, key: usize, due: Option<Instant>) -> Option<Read> {
         let called = Instant::now();
-        let answer = self.bucket.get(self.key(key)).level(self.level.read.base()).scope(self.level.read.scope()).await;
+        let answer = self.bucket.get(self.key(key)).at_level(self.level.read).await;
         let span = Span { key, due, called, returned: Instant::now() };
         let siblings = answer.iter().flat_map(Read::siblings);
         let dots = siblings.map(|sibling| (text(&sibling.value), sibling.dot)).collect();
@@ -116,11 +116,7 @@ impl Worker {
     /// Puts a value.
     async fn put(&mut self, key: usize, due: Option<Instant>, how: Put<'_>) -> Result<(), Error> {
         let value = self.next_value();
-        let put = self
-            .bucket
-            .put(self.key(key), value.clone())
-            .level(self.level.write.base())
-            .scope(self.level.write.scope());
+        let put = self.bucket.put(self.key(key), value.clone()).at_level(self.level.write);
         let put = if let Put::After(read) = how { put.context(read.context()) } else { put };
         let called = Instant::now();
         let answer = put.await;

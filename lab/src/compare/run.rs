@@ -63,7 +63,7 @@ pub(super) async fn on<T>(
     match place {
         WhichCluster::Own(spec) => {
             let mut cluster = Cluster::start(ClusterSpec::clone(spec)).await?;
-            if level.read.scope().bound().is_some() {
+            if level.read.bound().is_some() {
                 cluster.enable_feed().await?;
             }
             let seeds = cluster.seeds();
@@ -139,7 +139,7 @@ impl<'a> Setup<'a> {
             homes.push(home);
         }
         let keys = plan.key_names(&prefix);
-        if level.read.scope().bound().is_some() {
+        if level.read.bound().is_some() {
             crate::cluster::until_local(&observer, level.read, &keys[0]).await;
         }
         let contexts = Contexts { seal: ContextSeal::new(&topology.cluster, None), bucket: bucket.id };
@@ -207,7 +207,7 @@ impl Testbed for Setup<'_> {
     }
 
     fn loader(&self, plan: &Plan) -> Worker {
-        let (read, write) = (self.level.for_last_reads().into(), self.level.for_loading(self.replicas).base().into());
+        let (read, write) = (self.level.for_last_reads(), self.level.for_loading(self.replicas).base());
         let (bucket, level) = (self.observer.bucket(DEFAULT_BUCKET), Levels { read, write, session: false });
         Worker::new(u64::from(plan.clients), bucket, level, &self.keys, self.contexts.clone())
     }

@@ -95,7 +95,7 @@ impl Actor {
 
     pub(super) async fn read(&self, level: Level) -> Step {
         let call = self.recorder.now();
-        let read = self.bucket.get(&self.key).level(level).await;
+        let read = self.bucket.get(&self.key).at_level(self.bucket.scoped(level)).await;
         let context = read.as_ref().ok().map(|read| read.context().clone());
         Step { context, ..self.record(level, Act::Read, call, Answer::of(&read), read.err()) }
     }
@@ -112,7 +112,7 @@ impl Actor {
 
     async fn put(&self, level: Level, value: &str, read: Option<&Step>) -> Step {
         let act = Act::Write { value: value.to_owned(), shown: read.map(|read| read.answer.texts()) };
-        let put = self.bucket.put(&self.key, value.to_owned()).level(level);
+        let put = self.bucket.put(&self.key, value.to_owned()).at_level(self.bucket.scoped(level));
         let call = self.recorder.now();
         let written = read.and_then(|read| read.context.as_ref()).into_iter().fold(put, Write::context).await;
         let context = written.as_ref().ok().map(|written| written.context().clone());

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use quorate_client::{Level, ScopedLevel};
+use quorate_client::Level;
 use tokio::time::sleep;
 
 use super::StoryError;
@@ -23,9 +23,9 @@ const LATER: Duration = Duration::from_millis(2_200);
 /// Longer than the pause between two polls.
 const POLLED: Duration = Duration::from_millis(700);
 
-pub(super) async fn play(stage: &mut Stage, scoped: ScopedLevel) -> Result<Run, StoryError> {
-    let (key, level, has_bound) = (stage.set("price").await?, scoped.base(), scoped.scope().bound().is_some());
-    let (writer, reader) = (stage.client("W", &key, N1), stage.resident("R", &key, N3, scoped.scope()));
+pub(super) async fn play(stage: &mut Stage, scoped: Level) -> Result<Run, StoryError> {
+    let (key, level, has_bound) = (stage.set("price").await?, scoped.base(), scoped.bound().is_some());
+    let (writer, reader) = (stage.client("W", &key, N1), stage.resident("R", &key, N3, scoped));
     stage.watch(&key);
     writer.write(Level::All, "10").await;
     if has_bound {

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use quorate_client::{Scope, ScopedLevel};
+use quorate_client::Level;
 
 use super::StoryError;
 use super::record::{Claim, Run};
@@ -21,9 +21,9 @@ const ROUND_TRIPS_MS: [u64; 3] = [20, 80, 200];
 /// Between two operations, so that they can be told apart.
 const BETWEEN: Duration = Duration::from_millis(60);
 
-pub(super) async fn play(stage: &mut Stage, level: ScopedLevel) -> Result<Run, StoryError> {
+pub(super) async fn play(stage: &mut Stage, level: Level) -> Result<Run, StoryError> {
     let key = stage.set("x").await?;
-    let a = stage.resident("A", &key, N1, level.scope());
+    let a = stage.resident("A", &key, N1, level);
     stage.watch(&key);
     a.write(level.base(), "0").await;
     stage.until_all_hold("0").await?;
@@ -39,7 +39,7 @@ pub(super) async fn play(stage: &mut Stage, level: ScopedLevel) -> Result<Run, S
         let read = a.read(level.base()).await;
         tokio::time::sleep(BETWEEN).await;
         claims.extend([write.at, read.at].map(|at| {
-            if level.scope() == Scope::Local { Claim::Local { at } } else { Claim::Waits { at, least: round_trip } }
+            if level == Level::LocalQuorum { Claim::Local { at } } else { Claim::Waits { at, least: round_trip } }
         }));
     }
     Ok(stage.finish(level, begin, claims))

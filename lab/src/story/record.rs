@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_client::{NodeId, ReplicaStatus, ScopedLevel};
+use quorate_client::{Level, NodeId, ReplicaStatus};
 
 pub use crate::answer::{Answer, Ending};
 
@@ -13,7 +13,7 @@ pub use crate::answer::{Answer, Ending};
 #[derive(Clone, Debug)]
 pub struct Run {
     /// The level that the schedule was played at.
-    pub level: ScopedLevel,
+    pub level: Level,
     /// The clients, in the order in which they are drawn. An operation names its client by the position here.
     pub clients: Vec<String>,
     /// What they did, by call. Those that ended before [`Run::begin`] prepared the scene.
@@ -55,7 +55,7 @@ pub struct Operation {
     /// As histories name it: `bucket/key`, or the key alone in the default bucket.
     pub key: String,
     /// The level that was asked for.
-    pub level: ScopedLevel,
+    pub level: Level,
     /// The only node that was asked, if one was named.
     pub via: Option<NodeId>,
     /// What it was to do.

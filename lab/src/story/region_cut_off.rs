@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use quorate_client::{LockError, Scope, ScopedLevel};
+use quorate_client::{Level, LockError};
 
 use super::StoryError;
 use super::record::{Claim, Ending, Run};
@@ -21,11 +21,11 @@ use super::stage::{N1, N2, N3, Stage};
 /// Between two operations, so that they can be told apart.
 const BETWEEN: Duration = Duration::from_millis(150);
 
-pub(super) async fn play(stage: &mut Stage, local: ScopedLevel) -> Result<Run, StoryError> {
+pub(super) async fn play(stage: &mut Stage, local: Level) -> Result<Run, StoryError> {
     let cart = stage.set("cart").await?;
     let (lock, level) = (cart.replacen("cart", "lock", 1), local.base());
-    let (a, b) = (stage.resident("A", &cart, N1, local.scope()), stage.resident("B", &cart, N3, local.scope()));
-    let c = stage.resident("C", &cart, N2, Scope::Each);
+    let (a, b) = (stage.resident("A", &cart, N1, local), stage.resident("B", &cart, N3, local));
+    let c = stage.resident("C", &cart, N2, Level::EachQuorum);
     c.write(level, "milk").await;
     let begin = stage.curtain().await;
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_client::{Bucket, Client, Context, Level, NodeId, Scope, ScopedLevel};
+use quorate_client::{Bucket, Client, Context, Level, NodeId};
 use quorate_protocol::BucketId;
 use quorate_protocol::client::retry::AttemptOptions;
 use quorate_protocol::replica::record::WriteMode;
@@ -147,10 +147,10 @@ impl Stage {
         Actor::enter(&self.recorder, name, self.bucket(), key, Some(via))
     }
 
-    /// A client in the region of a node. It asks that node alone, and its quorums have this scope.
-    pub(super) fn resident(&self, name: &str, key: &str, via: NodeId, scope: Scope) -> Actor {
-        let scope = self.cluster.regions().of(via).filter(|_| scope == Scope::Local).map_or(scope, Scope::Region);
-        Actor::enter(&self.recorder, name, self.bucket().scope(scope), key, Some(via))
+    /// A client in the region of a node. It asks that node alone, and takes `quorum` to mean `level`.
+    pub(super) fn resident(&self, name: &str, key: &str, via: NodeId, level: Level) -> Actor {
+        let level = level.in_region(|| self.cluster.regions().of(via));
+        Actor::enter(&self.recorder, name, self.bucket().at_level(level), key, Some(via))
     }
 
     /// What a node's own wall clock shows, in milliseconds since 1970.
@@ -165,7 +165,7 @@ impl Stage {
     }
 
     /// Turns the change feed on, and waits until every node answers alone at a level with a bound.
-    pub(super) async fn until_local(&self, level: ScopedLevel, key: &str) -> Result<(), StoryError> {
+    pub(super) async fn until_local(&self, level: Level, key: &str) -> Result<(), StoryError> {
         self.cluster.enable_feed().await?;
         crate::cluster::until_local(&self.client, level, key).await;
         Ok(())
@@ -316,12 +316,12 @@ impl Stage {
     }
 
     /// Ends the run: what was recorded, and what the story says of it.
-    pub(super) fn finish(&mut self, level: impl Into<ScopedLevel>, begin: Duration, claims: Vec<Claim>) -> Run {
+    pub(super) fn finish(&mut self, level: Level, begin: Duration, claims: Vec<Claim>) -> Run {
         let copies = self.watch.take().map(|watch| watch.copies()).unwrap_or_default();
         let end = self.recorder.now();
         let recorded = std::mem::take(&mut *self.recorder.recorded());
         Run {
-            level: level.into(),
+            level,
             clients: recorded.clients,
             operations: recorded.operations,
             pauses: recorded.pauses,
@@ -352,7 +352,7 @@ impl Watch {
                 (Arc::clone(&seen), recorder.clone(), bucket.clone().via(node), key.to_owned());
             looking.spawn(async move {
                 loop {
-                    if let Ok(read) = bucket.get(&key).level(Level::One).deadline(Duration::from_millis(500)).await {
+                    if let Ok(read) = bucket.get(&key).at_level(Level::One).deadline(Duration::from_millis(500)).await {
                         let values: Vec<String> = read.values().map(text).collect();
                         let mut seen = seen.lock();
                         if seen[index].last() != Some(&values) {

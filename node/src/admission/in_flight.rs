@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use quorate_protocol::ScopedLevel;
+use quorate_protocol::Level;
 use quorate_protocol::api::failure::{Failure, Reason};
 
 use super::large_requests::QueueEntry;
@@ -93,8 +93,8 @@ pub(crate) fn admit_weak(node: &Node<impl Env>) -> Result<Permit, Failure> {
 /// Checks that the node serves a level. The last quarter of the concurrency limit is kept for local levels, because
 /// other requests pile up when a link to a region is cut.
 #[inline]
-pub(crate) fn admit_level(node: &Node<impl Env>, level: ScopedLevel) -> Result<(), Failure> {
-    node.serves_if(|| !level.base().is_strict())?;
+pub(crate) fn admit_level(node: &Node<impl Env>, level: Level) -> Result<(), Failure> {
+    node.serves_if(|| !level.is_strict())?;
     let may_cross = node.peers.has_far() && !level.is_local_in(node.region_of(node.me()));
     let limit = node.in_flight.limit.load(Ordering::Relaxed);
     if may_cross && node.in_flight.count() > limit - limit / 4 { Err(overloaded(node)) } else { Ok(()) }

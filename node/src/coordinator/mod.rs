@@ -53,7 +53,7 @@ use quorate_protocol::quorum::write::{Write, WriteFailure, WriteFailureCause, Wr
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{Context, Dot, Level, OpId, ScopedLevel, Siblings, Tick, paxos};
+use quorate_protocol::{Context, Dot, Level, OpId, Siblings, Tick, paxos};
 
 use self::deferred::Faulted;
 pub use self::deferred::run_deferred;
@@ -337,7 +337,7 @@ impl<E: Env> Coordinator<E> {
         &mut self,
         effects: &mut Effects<'_, E>,
         key: Key,
-        (location, level, deadline): (Location, ScopedLevel, Tick),
+        (location, level, deadline): (Location, Level, Tick),
         machine: Machine,
     ) {
         let mut task = Task::new(effects.id(self.number()), machine.kind(), key, location, level, deadline);
@@ -511,8 +511,7 @@ impl<E: Env> Coordinator<E> {
         let now = effects.now;
         let proposer = Proposer::new(plan, now);
         let id = effects.id(self.number());
-        let mut task =
-            Task { held, ..Task::new(id, Kind::Propose, key.clone(), location, Level::Linearizable.into(), now) };
+        let mut task = Task { held, ..Task::new(id, Kind::Propose, key.clone(), location, Level::Linearizable, now) };
         let me = effects.node.me();
         let tracker = CommitTracker::new(task.location.homes.iter().filter(|replica| *replica != me));
         effects.observe(&mut task, Step::ProposerStarted(&proposer, prepared));

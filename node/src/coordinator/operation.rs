@@ -3,7 +3,7 @@
 use quorate_protocol::machine::{Input, Timer};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
-use quorate_protocol::{Dot, OpId, ScopedLevel, Siblings, Tick};
+use quorate_protocol::{Dot, Level, OpId, Siblings, Tick};
 use quorate_ring::NodeId;
 use smallvec::SmallVec;
 
@@ -43,7 +43,7 @@ pub struct Task<T> {
     /// The key that the operation reads or writes.
     pub key: Key,
     /// The consistency level of the operation.
-    pub level: ScopedLevel,
+    pub level: Level,
     /// The data that the observer attaches to the operation.
     pub trace: T,
     pub(super) location: Location,
@@ -61,14 +61,7 @@ pub struct Task<T> {
 }
 
 impl<T: Default> Task<T> {
-    pub(super) fn new(
-        id: OperationId,
-        kind: Kind,
-        key: Key,
-        location: Location,
-        level: ScopedLevel,
-        deadline: Tick,
-    ) -> Self {
+    pub(super) fn new(id: OperationId, kind: Kind, key: Key, location: Location, level: Level, deadline: Tick) -> Self {
         let (trace, held, timers) = Default::default();
         Self {
             id,

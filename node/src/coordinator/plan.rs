@@ -15,7 +15,7 @@ use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Edit, Mint, Refusal, Seen};
 use quorate_protocol::version::hlc::Hlc;
-use quorate_protocol::{Body, Context, Defect, Level, Scope, ScopedLevel, Tick};
+use quorate_protocol::{Body, Context, Defect, Level, Tick};
 use quorate_ring::{NodeId, PreferenceList, Region};
 
 use super::Origin;
@@ -74,7 +74,7 @@ fn read(
     if quorum.needed().is_local(&location.homes) {
         preferred.sort_by_key(|replica| !quorum.needed().includes(&location.homes, *replica));
     }
-    let spares_some = !request.level.base().is_strict() && usize::from(quorum.needed().count()) < location.homes.len();
+    let spares_some = !request.level.is_strict() && usize::from(quorum.needed().count()) < location.homes.len();
     let to_quorum = node.nearest_quorum(&location.homes, quorum.needed());
     let moment = node.moment_at(now);
     let now_ms = node.clock().earliest_ms(moment);
@@ -115,13 +115,13 @@ fn write(
     let down = node.down(&location.homes);
     // At a strict level a put reads what it lacks. A command would have to fetch the pages too.
     let is_blind = match &request.operation {
-        Operation::Write { seen, .. } => *seen == Seen::Blind && !request.level.base().is_strict(),
+        Operation::Write { seen, .. } => *seen == Seen::Blind && !request.level.is_strict(),
         _ => true,
     };
     let is_sync_off = node.settings.overrides.as_ref().is_some_and(|it| it.is_sync_off.load(Ordering::Relaxed));
     let has_caught_up = |replica| is_sync_off || node.peers.has_caught_up_with(replica);
-    let nearby = nearby(node, request.level.scope().region(), &location.homes);
-    let is_local = !request.level.base().is_strict() || quorum.needed().is_local(&location.homes);
+    let nearby = nearby(node, request.level.region(), &location.homes);
+    let is_local = !request.level.is_strict() || quorum.needed().is_local(&location.homes);
     let peers = nearby.as_ref().filter(|_| is_local).unwrap_or(&location.homes);
     let lacks_writes = is_blind && may_lack_writes(me, peers, has_caught_up);
     let may_keep_hints = || node.may_keep_hints(&request.key);
@@ -210,10 +210,10 @@ fn peers_for_offer(node: &Node<impl Env>, plan: &WritePlan, now: Tick) -> Nodes 
 }
 
 /// Returns the level of a request. The region that the level names holds at every coordinator.
-fn level_of(node: &Node<impl Env>, request: &Request<Key>) -> ScopedLevel {
-    let keeps_region = !node.options().has(Defect::LocalIsCoordinators) || request.level.scope().region().is_none();
+fn level_of(node: &Node<impl Env>, request: &Request<Key>) -> Level {
+    let keeps_region = !node.options().has(Defect::LocalIsCoordinators) || request.level.region().is_none();
     let other = if keeps_region { None } else { node.region_of(node.me()) };
-    other.map_or(request.level, |region| ScopedLevel::new(Level::Quorum, Scope::Region(region)))
+    other.map_or(request.level, Level::LocalQuorumIn)
 }
 
 /// Estimates the length of a Paxos round with these replicas.

@@ -14,7 +14,7 @@ use quorate_protocol::quorum::write::Written;
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::replica::{Refusal, Seen};
 use quorate_protocol::transaction::votes::{Part, Update};
-use quorate_protocol::{Attempt, Body, BucketProperties, Context, Level, OpId, ScopedLevel, Tick, paxos};
+use quorate_protocol::{Attempt, Body, BucketProperties, Context, Level, OpId, Tick, paxos};
 
 /// The refusal of a time to live for a function that cannot set one. Clients refuse that themselves, with a reason.
 const NO_EXPIRY: Reason = Reason::Refused { refusal: Refusal::Malformed };
@@ -25,7 +25,7 @@ pub struct Request<K> {
     /// The key that the request reads or writes.
     pub key: K,
     /// The consistency level of the request.
-    pub level: ScopedLevel,
+    pub level: Level,
     /// The latest time at which to answer.
     pub deadline: Tick,
     /// The operation.
@@ -84,7 +84,7 @@ pub enum Operation {
 impl<K> Request<K> {
     /// Reads the key's newest chosen state, and resolves any undecided one.
     pub fn linearizable_read(key: K, deadline: Tick) -> Self {
-        Self { key, level: Level::Linearizable.into(), deadline, operation: Operation::Read { seen: None } }
+        Self { key, level: Level::Linearizable, deadline, operation: Operation::Read { seen: None } }
     }
 
     /// Ends a deleted key's Paxos register, see [`to_end`](quorate_anti_entropy::tombstones::to_end).
@@ -94,7 +94,7 @@ impl<K> Request<K> {
 
     /// A change that this node itself wants, see [`Operation::Own`].
     pub fn own(key: K, deadline: Tick, change: paxos::Change) -> Self {
-        Self { key, level: Level::Linearizable.into(), deadline, operation: Operation::Own(change) }
+        Self { key, level: Level::Linearizable, deadline, operation: Operation::Own(change) }
     }
 }
 

@@ -71,7 +71,7 @@ impl<E: Env> Coordinator<E> {
         let began = effects.now;
         let read = PendingRead { reader: Reader::Operation(task.id.number), seen: None, began, rounds: 0 };
         let machine = Machine::Linearizable(machine, Some(read));
-        self.start(effects, request.key, (task.location.clone(), Level::Linearizable.into(), deadline), machine);
+        self.start(effects, request.key, (task.location.clone(), Level::Linearizable, deadline), machine);
     }
 
     /// Lets the operations go on whose linearizable reads have ended.

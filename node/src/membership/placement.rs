@@ -142,7 +142,7 @@ impl Placement {
     }
 
     /// The level of a request that names none. Such a request names no region either.
-    pub fn default_level(&self, bucket: &BucketProperties) -> quorate_protocol::ScopedLevel {
+    pub fn default_level(&self, bucket: &BucketProperties) -> quorate_protocol::Level {
         self.map().layout.regions().level_for(bucket, || None)
     }
 

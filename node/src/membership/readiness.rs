@@ -9,7 +9,7 @@
 //! others unready. A node turns unready again when no peer that is up uses it, and while it replaces damaged copies.
 
 use quorate_protocol::membership::layout::{Group, Layout, Safety};
-use quorate_protocol::{BucketProperties, Defect, Options, Scope, ScopedLevel};
+use quorate_protocol::{BucketProperties, Defect, Level, Options};
 use quorate_ring::NodeId;
 use thiserror::Error;
 
@@ -106,13 +106,12 @@ impl<E: Env> Node<E> {
     }
 
     /// How many partitions of a bucket can be read and written at a level through this node.
-    pub fn available(&self, bucket: &BucketProperties, level: ScopedLevel) -> usize {
-        if self.serves_if(|| !level.base().is_strict()).is_err() {
+    pub fn available(&self, bucket: &BucketProperties, level: Level) -> usize {
+        if self.serves_if(|| !level.is_strict()).is_err() {
             return 0;
         }
         let layout = self.layout();
-        let own = layout.regions().of(self.me()).filter(|_| level.scope() == Scope::Local);
-        let level = own.map_or(level, |region| ScopedLevel::new(level.base(), Scope::Region(region)));
+        let level = level.in_region(|| layout.regions().of(self.me()));
         let is_served = |group: &Group| layout.is_served(*group, level, |one, other| self.knows_link(one, other));
         layout.partitions().iter().map(|partition| layout.group(bucket, partition)).filter(is_served).count()
     }

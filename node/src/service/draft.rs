@@ -73,7 +73,7 @@ impl Draft {
         let (token, is_held, copy) = (Some(state.token()), state.votes.has_writer(), state.siblings);
         let is_outdated = is_held || !copy.known().includes(&known) || copy.has_expired(node.latest_ms());
         (is_chosen && !is_outdated && !copy.is_hidden()).then(|| {
-            let values = shown(node, Level::Linearizable.into(), &copy);
+            let values = shown(node, Level::Linearizable, &copy);
             (Self { token, key, version: copy.clone(), copy, fetcher: Fetcher::unlimited(node) }, values)
         })
     }

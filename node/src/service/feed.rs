@@ -351,7 +351,7 @@ impl Partition {
             bytes_max: None,
         };
         let reserve = |bytes| reserve(node, bytes / AT_ONCE_MAX);
-        let page = match Box::pin(scan::page(node, request, (Level::Quorum.into(), false), until, reserve)).await {
+        let page = match Box::pin(scan::page(node, request, (Level::Quorum, false), until, reserve)).await {
             Ok(page) => page,
             Err(failure) => return self.stall = Some((None, failure)),
         };

@@ -22,7 +22,7 @@ use quorate_protocol::membership::layout::Placed;
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::key::{Key, StoredPart};
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{Access, Defect, ScopedLevel, Tick};
+use quorate_protocol::{Access, Defect, Level, Tick};
 use quorate_ring::NodeId;
 
 use super::{peer, scan};
@@ -38,7 +38,7 @@ const PAGE_KEYS_MAX: u32 = 256;
 
 /// Whether a level needs the former replicas of a key.
 #[inline]
-pub(super) fn count_for(key: &Key, level: ScopedLevel, access: Access) -> bool {
+pub(super) fn count_for(key: &Key, level: Level, access: Access) -> bool {
     level.needs_former_replicas(access, key.bucket().replicas)
 }
 
@@ -113,7 +113,7 @@ pub(super) async fn read(
 pub(super) async fn hand_over_range(
     node: &Node<impl Env>,
     request: &RangeRequest,
-    (level, deadline): (ScopedLevel, Tick),
+    (level, deadline): (Level, Tick),
 ) -> Result<Option<Bytes>, Failure> {
     let replicas = node.layout().bucket_in(request.bucket).map_or(0, |bucket| bucket.replicas);
     if !level.needs_former_replicas(Access::Read, replicas) || !are_read(node) {

@@ -420,7 +420,7 @@ impl<E: Env> Guard<'_, E> {
         let request = ReadRequest {
             bucket,
             key,
-            level: Some(Level::Quorum.into()),
+            level: Some(Level::Quorum),
             seen: None,
             micros_left: READ_MICROS,
             shows_newest: false,

@@ -10,7 +10,7 @@ use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::paxos::Token;
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{Access, Body, BucketId, Context, Defect, Level, ScopedLevel, Siblings, Tick};
+use quorate_protocol::{Access, Body, BucketId, Context, Defect, Level, Siblings, Tick};
 
 use super::{bounded, bucket, deadline, former_replicas, keyspace, locate, open};
 use crate::admission::in_flight::{Permit, admit_level, admit_weak, reserve};
@@ -95,7 +95,7 @@ pub(super) struct Version {
     pub(super) key: Key,
     pub(super) siblings: Siblings,
     pub(super) deadline: Tick,
-    level: ScopedLevel,
+    level: Level,
     begun: Tick,
     seen: Context,
     is_hidden: bool,
@@ -115,7 +115,7 @@ pub(super) async fn find(node: &Node<impl Env>, request: ReadRequest) -> Result<
     let (mut permit, _counted) = (permit.with_memory(node, 0)?, node.memory.large_requests.reading());
     let mut staleness = None;
     let answer = 'answer: {
-        if let Some(bound) = level.scope().bound() {
+        if let Some(bound) = level.bound() {
             let (how, local) = Box::pin(bounded::read(node, (&key, seen.as_ref()), bound, (begun, deadline))).await;
             node.env.observe(Event::Bounded(*staleness.insert(how)));
             if let Some(answer) = local {
@@ -154,7 +154,7 @@ pub(super) async fn at_quorum(
     seen: Context,
     deadline: Tick,
 ) -> Result<ReadReply, Failure> {
-    let (level, begun) = (Level::Quorum.into(), node.now());
+    let (level, begun) = (Level::Quorum, node.now());
     let request = Request { key: key.clone(), level, deadline, operation: Operation::Read { seen: Some(seen) } };
     let Response::Read(answer) = coordinator::run(node, request, Permit::default()).await? else {
         unreachable!("a quorum read finds siblings")
@@ -205,7 +205,7 @@ pub async fn copy(node: &Node<impl Env>, id: BucketId, key: Bytes) -> Result<Vec
     let call = ReplicaCall { bucket, key, request: ReplicaRequest::Read { strict: None }, micros_left: u64::MAX };
     match peer::replica(node, &[call], false).await.pop() {
         Some(ReplicaReply::State { siblings }) => {
-            Ok(shown(node, Level::One.into(), &whole(node, &stored, siblings, deadline).await?.with_overwritten()))
+            Ok(shown(node, Level::One, &whole(node, &stored, siblings, deadline).await?.with_overwritten()))
         }
         Some(ReplicaReply::Refused(refusal)) => Err(refusal.into()),
         _ => unreachable!("a read is answered with a state"),
@@ -271,11 +271,11 @@ fn unseen(siblings: &Siblings, had_seen: &Context) -> u64 {
 }
 
 /// The values that a client is shown, oldest first.
-pub(super) fn shown(node: &Node<impl Env>, level: ScopedLevel, siblings: &Siblings) -> Vec<Sibling> {
+pub(super) fn shown(node: &Node<impl Env>, level: Level, siblings: &Siblings) -> Vec<Sibling> {
     shown_as(node, level, siblings, false)
 }
 
-fn shown_as(node: &Node<impl Env>, level: ScopedLevel, siblings: &Siblings, outlines: bool) -> Vec<Sibling> {
+fn shown_as(node: &Node<impl Env>, level: Level, siblings: &Siblings, outlines: bool) -> Vec<Sibling> {
     let versions = siblings.shown(outlines).into_iter();
     let expiry = |at_ms: u64| Expiry { at_ms, left_ms: at_ms.saturating_sub(node.earliest_ms()) };
     let shown: Vec<Sibling> = versions

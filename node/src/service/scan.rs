@@ -11,7 +11,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_protocol::api::failure::{Failure, Reason, ReplicaStatus};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{BucketId, Level, ScopedLevel, Tick};
+use quorate_protocol::{BucketId, Level, Tick};
 use quorate_ring::{NodeId, PartitionId};
 
 use super::former_replicas;
@@ -34,11 +34,11 @@ const LAYOUT_WAIT_MICROS: u64 = 50_000;
 pub async fn page<M>(
     node: &Node<impl Env>,
     mut request: RangeRequest,
-    (level, finishes): (ScopedLevel, bool),
+    (level, finishes): (Level, bool),
     deadline: Tick,
     reserve: impl Fn(usize) -> Result<M, Failure>,
 ) -> Result<ScanPage, Failure> {
-    node.serves_if(|| !level.base().is_strict() && !finishes)?;
+    node.serves_if(|| !level.is_strict() && !finishes)?;
     request.range.check().map_err(Failure::refused)?;
     if request.range.has_end() && !node.layout().version().has_range_ends() {
         return Err(Refusal::Malformed.into());
@@ -67,12 +67,7 @@ pub async fn page<M>(
 }
 
 /// Where the keys of a range live, by the layout in force.
-fn plan(
-    node: &Node<impl Env>,
-    request: &RangeRequest,
-    level: ScopedLevel,
-    deadline: Tick,
-) -> Result<ScanPlan, Refusal> {
+fn plan(node: &Node<impl Env>, request: &RangeRequest, level: Level, deadline: Tick) -> Result<ScanPlan, Refusal> {
     let layout = node.layout();
     let (placed, mut homes) = (layout.of_keyspace(request.bucket), BTreeMap::<_, Vec<_>>::new());
     for partition in &request.partitions {
@@ -85,7 +80,7 @@ fn plan(
     }
     let nodes: BTreeSet<NodeId> = homes.keys().copied().flatten().collect();
     let mut preferred = disk_latency::preferred(node, nodes.iter().copied(), node.now());
-    if let Some(region) = level.scope().region() {
+    if let Some(region) = level.region() {
         preferred.sort_by_key(|replica| layout.regions().of(*replica) != Some(region));
     }
     Ok(ScanPlan {
@@ -100,7 +95,7 @@ fn plan(
         order: request.range.end.order,
         keys_max: request.keys_max,
         hedge_after: node.settings.timing.hedge_after.saturating_mul(HEDGE_FACTOR)
-            + if level.scope().region().is_none() { node.farthest(node.peer_ids()) } else { 0 },
+            + if level.region().is_none() { node.farthest(node.peer_ids()) } else { 0 },
         deadline,
         options: node.options(),
     })
@@ -112,7 +107,7 @@ async fn attempt<M>(
     plan: ScanPlan,
     reserve: &impl Fn(usize) -> Result<M, Failure>,
 ) -> Result<ScanPage, Failure> {
-    let (level, deadline) = (if plan.finishes { Level::Linearizable.into() } else { plan.level }, plan.deadline);
+    let (level, deadline) = (if plan.finishes { Level::Linearizable } else { plan.level }, plan.deadline);
     let read_micros = listing::read_micros(node, &plan);
     let mut scan = Scan::new(plan, node.now()).map_err(|invalid| Failure::refused(Reason::InvalidLevel(invalid)))?;
     let (mut work, mut effects, mut memory) = (FuturesUnordered::new(), Vec::new(), Vec::new());
@@ -167,7 +162,7 @@ async fn loaded(
 async fn carry_out(
     node: &Node<impl Env>,
     request: &RangeRequest,
-    (level, deadline): (ScopedLevel, Tick),
+    (level, deadline): (Level, Tick),
     effect: ScanEffect,
 ) -> ScanInput {
     match effect {

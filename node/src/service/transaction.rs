@@ -73,7 +73,7 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
     let CommitRequest { id, attempt, since_ms, parts, until_written, micros_left, bulk, shows_newest } = request;
     let check = || {
         let (begun, permit, now_ms) = (node.now(), admit(node)?, node.latest_ms());
-        admit_level(node, Level::Linearizable.into())?;
+        admit_level(node, Level::Linearizable)?;
         let named: Vec<_> = parts.iter().map(|part| part.key.clone()).collect();
         let keys = in_keyspaces(node, &named)?;
         let admit = |KeyPart { key, mut part, ttl_ms }| {
@@ -125,7 +125,7 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
 /// Commits a transaction. The future continues after it has called `answer`, and must be run to its end even if the
 /// client leaves.
 pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnce(Result<CommitReply, Failure>)) {
-    let (level, begun) = (Level::Linearizable.into(), checked.begun);
+    let (level, begun) = (Level::Linearizable, checked.begun);
     let (transaction, reads) = (&checked.commit.transaction, &checked.reads);
     // A bulk transaction works on few keys at a time, and would fill the window for minutes. One with reads is short,
     // and so is a separable one.

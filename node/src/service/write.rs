@@ -17,7 +17,7 @@ use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Refusal, Seen};
-use quorate_protocol::{Access, Attempt, Body, Context, Defect, Level, OpId, ScopedLevel, SealedContext, Tick};
+use quorate_protocol::{Access, Attempt, Body, Context, Defect, Level, OpId, SealedContext, Tick};
 
 use super::{check_horizon, deadline, former_replicas, locate, open};
 use crate::admission::in_flight::{Permit, admit, admit_level, admit_weak};
@@ -48,7 +48,7 @@ struct Pending {
     /// See [`Seen::Partial`].
     is_session_partial: bool,
     op: Op,
-    level: ScopedLevel,
+    level: Level,
     begun: Tick,
     /// See [`Detail::bytes`].
     bytes: usize,
@@ -154,8 +154,7 @@ pub async fn outcome(node: &Node<impl Env>, request: OutcomeRequest) -> Result<O
     }
     let (operation, permit) =
         (Operation::Change { op, attempt: Attempt(1), change: Change::Settle }, permit.with_memory(node, 0)?);
-    let done =
-        coordinator::run(node, Request { key, level: Level::Linearizable.into(), deadline, operation }, permit).await;
+    let done = coordinator::run(node, Request { key, level: Level::Linearizable, deadline, operation }, permit).await;
     let done = done.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure })?.into_done();
     OutcomeReply::settled(&done, &op).map_err(|reason| Failure { replicas: done.receipt.replicas, ..reason.into() })
 }
@@ -314,7 +313,7 @@ fn check_change<E: Env>(node: &Node<E>, request: ChangeRequest) -> Result<Checke
     let check = || {
         let permit = admit_confirming(node, op, confirmed)?;
         let asked =
-            (locate(node, bucket, &key)?, Level::Linearizable.into(), Operation::of_client(&key, op, attempt, change)?);
+            (locate(node, bucket, &key)?, Level::Linearizable, Operation::of_client(&key, op, attempt, change)?);
         check(node, permit, asked, Extras { ttl_ms, fence }, session.as_ref(), micros_left)
     };
     check().map_err(|failure| failure.of(attempt))
@@ -332,7 +331,7 @@ fn admit_confirming<E: Env>(node: &Node<E>, op: OpId, confirmed: Option<Confirma
 fn check<E: Env>(
     node: &Node<E>,
     permit: Permit,
-    (key, level, mut operation): (Key, ScopedLevel, Operation),
+    (key, level, mut operation): (Key, Level, Operation),
     extras: Extras,
     session: Option<&SealedContext>,
     micros_left: u64,

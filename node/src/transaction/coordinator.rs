@@ -218,12 +218,10 @@ pub(crate) async fn propose(node: &Node<impl Env>, proposal: Proposal) -> Result
         (Some(op), change) => Operation::Change { op, attempt: Attempt(0), change },
         (None, change) => Operation::Own(change),
     };
-    let done = coordinator::run_own(
-        node,
-        Request { key: key.clone(), level: Level::Linearizable.into(), deadline, operation },
-    )
-    .await?
-    .into_done();
+    let done =
+        coordinator::run_own(node, Request { key: key.clone(), level: Level::Linearizable, deadline, operation })
+            .await?
+            .into_done();
     let mut response = KeyResponse::decided(done, is_get);
     if let Some(siblings) = response.siblings.take() {
         // The vote stands, with or without the values.

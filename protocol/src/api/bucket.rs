@@ -31,6 +31,7 @@ pub struct BucketProperties {
     /// Which writes the bucket takes. Fixed for the life of the bucket.
     pub write_mode: WriteMode,
     /// The level of requests that name none. It must serve reads and writes.
+    #[serde(deserialize_with = "base_level")]
     pub level: Level,
     /// Concurrent values that one key may hold; a write beyond is answered `TooManySiblings`.
     pub siblings_max: usize,
@@ -121,6 +122,13 @@ pub enum InvalidBucket {
         /// The limit that was given.
         siblings_max: usize,
     },
+}
+
+/// Decodes a level that is its own [base](Level::base). A node of version 21 could not decode a layout with another.
+fn base_level<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Level, D::Error> {
+    let level = Level::deserialize(deserializer)?;
+    let refused = || serde::de::Error::invalid_value(serde::de::Unexpected::Other("level"), &"a base level");
+    (level == level.base()).then_some(level).ok_or_else(refused)
 }
 
 impl BucketProperties {

@@ -25,7 +25,7 @@ use crate::transaction::bulk::Bulk;
 use crate::transaction::votes::{KeyName, Part};
 use crate::version::context::DOT_BYTES;
 use crate::version::hlc::Hlc;
-use crate::{Attempt, Body, BucketId, ClientId, Dot, MediaType, OpId, ScopedLevel, SealedContext};
+use crate::{Attempt, Body, BucketId, ClientId, Dot, Level, MediaType, OpId, SealedContext};
 
 /// A read of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ pub struct ReadRequest {
     /// The key.
     pub key: Bytes,
     /// The level; the bucket's own if absent.
-    pub level: Option<ScopedLevel>,
+    pub level: Option<Level>,
     /// The context that the session has seen of this key. The answer covers that context.
     pub seen: Option<SealedContext>,
     /// Microseconds until the client stops waiting.
@@ -186,7 +186,7 @@ pub struct WriteRequest {
     /// The versions that the write replaces.
     pub context: WriteContext,
     /// The level; the bucket's own if absent.
-    pub level: Option<ScopedLevel>,
+    pub level: Option<Level>,
     /// The operation, the same in every attempt.
     pub op: OpId,
     /// Whether an earlier attempt may have been applied.
@@ -331,7 +331,7 @@ pub struct ScanRequest {
     /// Most keys to return, at least one. A page may have fewer, or none, and not be the last.
     pub keys_max: u32,
     /// How each key is read; the bucket's own level if absent.
-    pub level: Option<ScopedLevel>,
+    pub level: Option<Level>,
     /// Whether keys with an undecided state are read at `linearizable`. Only with values.
     pub finishes: bool,
     /// Microseconds until the client stops waiting.

@@ -14,7 +14,7 @@
 //! Sources: Dean and Barroso, *The Tail at Scale* (2013); RFC 6298 for the estimate.
 
 use crate::api::message::{WriteContext, WriteRequest};
-use crate::{Body, Level, ScopedLevel, Tick};
+use crate::{Body, Level, Tick};
 
 /// The shortest interval, in microseconds. A healthy process may wait about this long for a core.
 const INTERVAL_MIN: u64 = 10_000;
@@ -44,7 +44,7 @@ const VALUE_BYTES_MAX: usize = 64 << 10;
 /// `announces`.
 #[must_use]
 pub fn gains_from_hedge(write: &WriteRequest, bucket_level: Level, announces: bool) -> bool {
-    let level = write.level.map_or(bucket_level, ScopedLevel::base);
+    let level = write.level.map_or(bucket_level, Level::base);
     let is_blind_delete = write.edit.is_none() && write.body == Body::Tombstone && write.context == WriteContext::Blind;
     let is_small = write.body.value().is_none_or(|value| value.len() <= VALUE_BYTES_MAX);
     is_small

@@ -49,6 +49,7 @@
 use quorate_ring::NodeId;
 
 use super::hedging::{Checks, Heard, HedgeBudget, Verdict};
+use crate::Level;
 use crate::api::failure::{Failure, Outcome, Reason};
 use crate::api::message::WriteRequest;
 use crate::defect::Defect;
@@ -56,7 +57,6 @@ use crate::ids::{Attempt, Tick};
 use crate::notes::{Mark, Notes};
 use crate::options::Options;
 use crate::replica::Refusal;
-use crate::{Level, ScopedLevel};
 
 /// How a client retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -113,7 +113,7 @@ impl Nature {
     /// Returns the nature of a write whose level is named.
     #[must_use]
     pub fn of_write(write: &WriteRequest) -> Self {
-        let level = write.level.map(ScopedLevel::base);
+        let level = write.level.map(Level::base);
         match &write.edit {
             _ if level == Some(Level::Linearizable) => Self::Change,
             Some(edit) if !edit.command.is_repeatable() => Self::Once,

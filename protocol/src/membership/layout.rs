@@ -53,7 +53,7 @@ mod safety;
 mod survivor;
 mod upgrade;
 
-pub use bucket_spec::BucketSpec;
+pub use bucket_spec::{BucketSpec, Scope};
 pub use change::{BUCKETS_MAX, BucketRefusal, LayoutChange, LayoutRefusal, MemberChange, MemberRefusal};
 pub use clear_plan::ClearPlan;
 pub use copies::COPIES_DEFAULT;

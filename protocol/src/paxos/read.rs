@@ -51,6 +51,7 @@ const REJECTED_MAX: u32 = 2;
 
 /// The result of a linearizable read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[expect(clippy::large_enum_variant, reason = "nearly every read finds a state, and a box would cost an allocation")]
 pub enum Found {
     /// The key's state: chosen, and the newest.
     State {

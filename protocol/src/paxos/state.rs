@@ -7,7 +7,7 @@
 //! **Rules.**
 //! - *Absorb*: eventual versions that a majority of replicas hold enter the state before the operation is applied,
 //!   which then has seen them. The sequence number grows if that changed the values, or anything in a key that has
-//! none.
+//!   none.
 //! - *Expire*: values whose time is over leave the state before the operation is applied, by the proposer's clock. The
 //!   sequence number grows if there were any. So two clients whose nodes' clocks differ see one order.
 //! - *Put, delete*: the one live version is the new one; all others were seen, and are replaced. Only a put without a

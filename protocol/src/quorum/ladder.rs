@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use crate::ScopedLevel;
+use crate::Level;
 
 /// All levels, the weakest first: each as the manual spells it, and an example.
 pub const LEVELS: [(&str, &str); 9] = [
@@ -20,7 +20,7 @@ pub const LEVELS: [(&str, &str); 9] = [
 ];
 
 /// The example of each level.
-pub fn examples() -> impl Iterator<Item = ScopedLevel> {
+pub fn examples() -> impl Iterator<Item = Level> {
     LEVELS.iter().map(|(_, example)| example.parse().expect("each example is a level"))
 }
 

@@ -8,23 +8,32 @@
 //! | `any` | - | 1 durable copy; hints on a fallback node count, if they are for a majority of the home replicas |
 //! | `one` | 1 home replica | 1 home replica |
 //! | `quorum` | majority of home replicas | majority of home replicas |
+//! | `local_quorum` | majority of the home replicas in one region | the same |
+//! | `each_quorum` | majority of the home replicas in each region | the same |
+//! | `within:T` | one home replica that lags at most T, or else a majority | majority of home replicas |
 //! | `all` | every home replica | every home replica |
 //! | `rXwY` | X home replicas | Y home replicas |
 //! | `linearizable` | majority of home replicas, by consensus | majority of home replicas, by consensus |
 //!
-//! `quorum`, `all` and `linearizable` are *strict*: their replicas answer only at the current ring epoch, hints never
-//! count, and a read repairs before it answers. `rXwY` is never strict, whatever X and Y are: it is the plain Dynamo
-//! quorum of DDIA's figure 9-6, kept so that people can watch what it does not give.
+//! All levels but `any`, `one` and `rXwY` are *strict*: their replicas answer only at the current ring epoch, hints
+//! never count, and a read repairs before it answers. `rXwY` is never strict, whatever X and Y are: it is the plain
+//! Dynamo quorum of DDIA's figure 9-6, kept so that people can watch what it does not give.
+//!
+//! A request at `local_quorum` names its region, so a failover never changes what its level means. There is no local
+//! `linearizable`: two regions could each give out one lock.
 //!
 //! Sources: Dynamo (SOSP'07) §4.5; DDIA chapters 5 and 9.
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
+use quorate_ring::Region;
 use serde::{Deserialize, Serialize};
 
 use super::ladder::AllLevels;
-use super::scope::Scope;
+use crate::ProtocolVersion;
+use crate::api::staleness::StalenessBound;
 
 /// How many replicas must take part before an operation is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -35,6 +44,15 @@ pub enum Level {
     One,
     /// A majority of the home replicas.
     Quorum,
+    /// A majority of the replicas in the client's region: `local_quorum`. In a bucket without regions, a majority of
+    /// all replicas.
+    LocalQuorum,
+    /// A majority of the replicas in this region, or of all replicas if the region has none: `local_quorum@eu`.
+    LocalQuorumIn(Region),
+    /// A majority of the replicas in each region: `each_quorum`.
+    EachQuorum,
+    /// As `quorum`, but a read may rely on the replicas' state as of this long ago: `within:2s`.
+    Within(StalenessBound),
     /// Every home replica.
     All,
     /// Explicit counts of home replicas: `r` for reads, `w` for writes.
@@ -83,12 +101,6 @@ pub enum InvalidLevel {
     /// `local_quorum` in a bucket with regions, from a client that has none.
     #[error("level local_quorum needs a region: give the client one, or name it as in local_quorum@eu")]
     NoRegion,
-    /// A level with a scope, where only a plain one is possible.
-    #[error("level {text} cannot be used here: name it for a read, a write or a scan")]
-    Scoped {
-        /// The text that was given as a level.
-        text: String,
-    },
 }
 
 fn advice(text: &str) -> String {
@@ -100,15 +112,124 @@ fn advice(text: &str) -> String {
 }
 
 impl Level {
+    /// `local_quorum`: a majority of the replicas in the client's region.
+    pub const LOCAL_QUORUM: Self = Self::LocalQuorum;
+
+    /// `each_quorum`: a majority of the replicas in each region.
+    pub const EACH_QUORUM: Self = Self::EachQuorum;
+
+    /// `within:2s`: a read may miss the writes of this last stretch of time. A bound above a day counts as a day, and
+    /// one below a millisecond gives `quorum`. Both promise more than was asked for.
+    #[must_use]
+    pub fn within(bound: Duration) -> Self {
+        let bound = StalenessBound::new(bound.min(Duration::from_micros(StalenessBound::MAX.micros())));
+        bound.map_or(Self::Quorum, Self::Within)
+    }
+
+    /// Returns `quorum` for `local_quorum`, `each_quorum` and `within:T`, and any other level as it is. A node's
+    /// receipt and a bucket's properties name this base level.
+    #[inline]
+    #[must_use]
+    pub fn base(self) -> Self {
+        if self.is_regional() || self.bound().is_some() { Self::Quorum } else { self }
+    }
+
+    /// Returns `asked` if this level is its [base](Self::base), and otherwise this level. So a receipt that says
+    /// `quorum` becomes the `local_quorum` of its request.
+    #[inline]
+    #[must_use]
+    pub fn refined(self, asked: Self) -> Self {
+        if self == asked.base() { asked } else { self }
+    }
+
+    /// Returns `local_quorum@REGION` for `local_quorum` if a region is given, and any other level as it is.
+    #[inline]
+    #[must_use]
+    pub fn in_region(self, region: impl FnOnce() -> Option<Region>) -> Self {
+        if self == Self::LocalQuorum { region().map_or(self, Self::LocalQuorumIn) } else { self }
+    }
+
+    /// Returns the region, if the level names one.
+    #[inline]
+    #[must_use]
+    pub fn region(self) -> Option<Region> {
+        if let Self::LocalQuorumIn(region) = self { Some(region) } else { None }
+    }
+
+    /// Returns the staleness bound, if the level names one.
+    #[inline]
+    #[must_use]
+    pub fn bound(self) -> Option<StalenessBound> {
+        if let Self::Within(bound) = self { Some(bound) } else { None }
+    }
+
+    /// Whether the level is `local_quorum`, with or without the name of a region.
+    #[inline]
+    #[must_use]
+    pub fn is_local(self) -> bool {
+        matches!(self, Self::LocalQuorum | Self::LocalQuorumIn(_))
+    }
+
+    /// Whether the level counts replicas by region.
+    #[inline]
+    #[must_use]
+    pub fn is_regional(self) -> bool {
+        self.is_local() || matches!(self, Self::EachQuorum)
+    }
+
+    /// Whether the replicas in one region can meet the level alone.
+    #[must_use]
+    pub fn is_local_in(self, region: Option<Region>) -> bool {
+        matches!(self, Self::One | Self::Any) || region.map(Self::LocalQuorumIn) == Some(self)
+    }
+
+    /// Whether a bucket with this default level prefers availability to exact answers. Commands on that bucket's
+    /// collections then merge. In other buckets they are linearizable, unless their caller names a level.
+    #[must_use]
+    pub fn is_weak_or_local(self) -> bool {
+        !self.is_strict() || self.is_local()
+    }
+
+    /// Whether the level also needs the nodes from which a key has just moved, until they have handed the key over.
+    /// A level needs them if its partner level takes less than a majority. Of two replicas, `quorum` takes all.
+    #[inline]
+    #[must_use]
+    pub fn needs_former_replicas(self, access: Access, replicas: u8) -> bool {
+        match self {
+            Self::All | Self::Counts { .. } => self.needed(access, replicas).is_ok_and(|it| it > replicas.div_ceil(2)),
+            Self::Quorum | Self::Within(_) => replicas == 2,
+            _ => false,
+        }
+    }
+
+    /// Returns the first protocol version that has this level.
+    #[must_use]
+    pub fn since(self) -> ProtocolVersion {
+        match self {
+            Self::Within(_) => ProtocolVersion::V20,
+            _ if self.is_regional() => ProtocolVersion::V19,
+            _ => ProtocolVersion::V18,
+        }
+    }
+
+    /// Returns the base level if a node of `version` does not know this level. A cluster with a node of version 18 has
+    /// no regions, so no guarantee is lowered.
+    #[must_use]
+    pub fn for_version(self, version: ProtocolVersion) -> Self {
+        if version < self.since() { self.base() } else { self }
+    }
+
     /// Whether the level is strict: its replicas answer only at the current ring epoch, and its reads repair before
     /// they answer.
+    #[inline]
     pub fn is_strict(self) -> bool {
-        matches!(self, Self::Quorum | Self::All | Self::Linearizable)
+        !matches!(self, Self::Any | Self::One | Self::Counts { .. })
     }
 
     /// Number of distinct home replicas that `access` needs, out of `replicas`.
     ///
-    /// For `any` the number is 1: one home replica, or a durable hint instead.
+    /// For `any` the number is 1: one home replica, or a durable hint instead. A level that counts by region gets
+    /// the number of `quorum`; [`Needed`](super::tally::Needed) knows the regions.
     ///
     /// # Errors
     /// [`InvalidLevel`] when the level does not exist for this access or this number of replicas.
@@ -116,10 +237,10 @@ impl Level {
         let count = match (self, access) {
             (Self::Any, Access::Read) => return Err(InvalidLevel::WriteOnly),
             (Self::Any | Self::One, _) => 1,
-            (Self::Quorum | Self::Linearizable, _) => majority(replicas),
             (Self::All, _) => replicas,
             (Self::Counts { r, .. }, Access::Read) => r,
             (Self::Counts { w, .. }, Access::Write) => w,
+            _ => majority(replicas),
         };
         if count == 0 || count > replicas {
             return Err(InvalidLevel::Impossible { level: self, replicas });
@@ -143,6 +264,17 @@ impl Level {
                  above, or what replaced it, and repairs before it answers, so reads never go backwards; a write \
                  replaces the earlier ones, and concurrent writes with a context are kept as siblings"
             ),
+            Self::LocalQuorum | Self::LocalQuorumIn(_) => "a majority of the replicas in the client's region answers, \
+                or of all if it has none: a read sees the writes at local_quorum in that region, at each_quorum and at \
+                all, and may miss any other"
+                .to_owned(),
+            Self::Within(bound) => format!(
+                "a read sees every write acknowledged at quorum or above more than {bound} before: one replica answers \
+                 if it can prove that, which needs a change feed; other reads, and all writes, run at quorum"
+            ),
+            Self::EachQuorum => "a majority of the replicas in each region answers: as quorum, and it meets \
+                local_quorum in every region; one unreachable region makes the operation fail"
+                .to_owned(),
             Self::All => format!(
                 "all {replicas} home replicas answer: as quorum, and every replica holds the write when it is \
                  acknowledged; one unreachable replica makes the operation fail"
@@ -176,6 +308,10 @@ impl fmt::Display for Level {
             Self::Any => f.write_str("any"),
             Self::One => f.write_str("one"),
             Self::Quorum => f.write_str("quorum"),
+            Self::LocalQuorum => f.write_str("local_quorum"),
+            Self::LocalQuorumIn(region) => write!(f, "local_quorum@{region}"),
+            Self::EachQuorum => f.write_str("each_quorum"),
+            Self::Within(bound) => write!(f, "within:{bound}"),
             Self::All => f.write_str("all"),
             Self::Counts { r, w } => write!(f, "r{r}w{w}"),
             Self::Linearizable => f.write_str("linearizable"),
@@ -187,21 +323,23 @@ impl FromStr for Level {
     type Err = InvalidLevel;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let unknown = || InvalidLevel::Unknown { text: text.to_owned() };
-        match text {
-            "any" => return Ok(Self::Any),
-            "one" => return Ok(Self::One),
-            "quorum" => return Ok(Self::Quorum),
-            "all" => return Ok(Self::All),
-            "linearizable" => return Ok(Self::Linearizable),
-            _ if Scope::named(text).is_some() => return Err(InvalidLevel::Scoped { text: text.to_owned() }),
-            _ => {}
-        }
-        let (r, w) = text.strip_prefix('r').and_then(|rest| rest.split_once('w')).ok_or_else(unknown)?;
-        match (count(r), count(w)) {
-            (Some(r), Some(w)) => Ok(Self::Counts { r, w }),
-            _ => Err(unknown()),
-        }
+        let counts = || {
+            let (r, w) = text.strip_prefix('r')?.split_once('w')?;
+            Some(Self::Counts { r: count(r)?, w: count(w)? })
+        };
+        let bounded = || StalenessBound::parse(text.strip_prefix("within:")?).map(Self::Within);
+        let in_region = || text.strip_prefix("local_quorum@")?.parse().ok().map(Self::LocalQuorumIn);
+        let level = match text {
+            "any" => Some(Self::Any),
+            "one" => Some(Self::One),
+            "quorum" => Some(Self::Quorum),
+            "local_quorum" => Some(Self::LocalQuorum),
+            "each_quorum" => Some(Self::EachQuorum),
+            "all" => Some(Self::All),
+            "linearizable" => Some(Self::Linearizable),
+            _ => counts().or_else(bounded).or_else(in_region),
+        };
+        level.ok_or_else(|| InvalidLevel::Unknown { text: text.to_owned() })
     }
 }
 
@@ -229,13 +367,29 @@ mod tests {
 
     #[test]
     fn every_level_is_spelled_one_way() {
-        for text in ["any", "one", "quorum", "all", "linearizable", "r1w1", "r2w1", "r10w255"] {
+        for text in ["any", "one", "quorum", "all", "linearizable", "r1w1", "r2w1", "r10w255"].into_iter().chain([
+            "local_quorum",
+            "local_quorum@eu-1",
+            "each_quorum",
+            "within:2s",
+        ]) {
             let level: Level = text.parse().expect("a level");
             assert_eq!(level.to_string(), text);
         }
-        for text in ["", "Quorum", "two", "r2", "w1", "r2w", "rw", "r2w-1", "r+2w1", "r02w1", "r2w256", "r2w1 "] {
+        for text in ["", "Quorum", "two", "r2", "w1", "r2w", "rw", "r2w-1", "r+2w1", "r02w1", "r2w256", "r2w1 "]
+            .into_iter()
+            .chain(["local_quorum@", "each_quorum@eu", "linearizable@eu", "within:"])
+        {
             assert!(text.parse::<Level>().is_err(), "{text:?} must be refused");
         }
+    }
+
+    #[test]
+    fn only_quorum_is_refined() {
+        assert_eq!(Level::Quorum.refined(Level::EachQuorum), Level::EachQuorum);
+        assert_eq!(Level::Linearizable.refined(Level::LocalQuorum), Level::Linearizable);
+        assert_eq!(Level::Quorum.refined(Level::One), Level::Quorum);
+        assert_eq!(Level::EachQuorum.for_version(ProtocolVersion::V18), Level::Quorum);
     }
 
     #[test]

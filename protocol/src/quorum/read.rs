@@ -4,7 +4,7 @@
 //! context of exactly that merge. At strict levels it is given only once a majority (at `all`: every replica) holds the
 //! merge durably, at the current ring epoch: a later strict read finds at least as much, so such reads never go
 //! backwards. What Paxos has chosen counts as held ([`super::undecided`]). A local quorum promises less: see
-//! [`super::scope`].
+//! [`super::level`].
 //!
 //! **Rules.**
 //! - *Upon start*: if fewer replicas can be reached than the level needs, refuse at once. Otherwise ask as many as the

@@ -1,6 +1,6 @@
 //! Quorum sizes: which replicas must take part, as types that prove what they promise.
 //!
-//! - [`StrictQuorum`]: a majority or all of the replicas, at one ring epoch. Any two of one [`Scope`] overlap.
+//! - [`StrictQuorum`]: a majority or all of the replicas, at one ring epoch. Any two of one level overlap.
 //! - [`PlainQuorum`]: a number of replicas, whatever their epoch. Two need not overlap.
 //! - [`SloppyQuorum`]: one durable copy anywhere, a hint included. It overlaps with nothing.
 //!
@@ -18,18 +18,19 @@
 
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 
+use crate::Defect;
 use crate::ids::Series;
 use crate::options::Options;
 use crate::quorum::level::{Access, InvalidLevel, Level};
 use crate::quorum::tally::{Needed, Tally};
-use crate::{Defect, Scope, ScopedLevel};
 
 /// A majority or all of the replicas, each acting at one ring epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct StrictQuorum {
     homes: PreferenceList,
     needed: Needed,
-    scope: Scope,
+    /// The level, if it counts by region.
+    regional: Option<Level>,
     epoch: RingEpoch,
 }
 
@@ -39,22 +40,22 @@ impl StrictQuorum {
     pub fn majority(homes: PreferenceList, epoch: RingEpoch, options: Options) -> Self {
         let exceeds_half = !options.has(Defect::MajorityRoundedDown);
         let needed = Needed::by(&homes, |replicas| (replicas / 2 + u8::from(exceeds_half)).max(1));
-        Self { homes, needed, scope: Scope::Cluster, epoch }
+        Self { homes, needed, regional: None, epoch }
     }
 
-    /// A majority in a scope.
-    fn in_scope(scope: Scope, homes: PreferenceList, epoch: RingEpoch, options: Options) -> Result<Self, InvalidLevel> {
-        if !scope.is_regional() {
+    /// The majority of a level: of all replicas, or by region.
+    fn at(level: Level, homes: PreferenceList, epoch: RingEpoch, options: Options) -> Result<Self, InvalidLevel> {
+        if !level.is_regional() {
             return Ok(Self::majority(homes, epoch, options));
         }
-        Ok(Self { needed: Needed::in_scope(scope, &homes, options)?, homes, scope, epoch })
+        Ok(Self { needed: Needed::by_region(level, &homes, options)?, homes, regional: Some(level), epoch })
     }
 
     /// Returns the quorum that needs every replica.
     #[must_use]
     pub fn all(homes: PreferenceList, epoch: RingEpoch) -> Self {
         let needed = Needed::all(&homes);
-        Self { homes, needed, scope: Scope::Cluster, epoch }
+        Self { homes, needed, regional: None, epoch }
     }
 }
 
@@ -97,19 +98,12 @@ impl ReadQuorum {
     ///
     /// # Errors
     /// [`InvalidLevel`] if the level does not exist for reads or for this many replicas.
-    pub fn of(
-        level: impl Into<ScopedLevel>,
-        homes: PreferenceList,
-        epoch: RingEpoch,
-        options: Options,
-    ) -> Result<Self, InvalidLevel> {
-        let scoped = level.into();
-        let (level, scope) = (scoped.base(), scoped.scope());
+    pub fn of(level: Level, homes: PreferenceList, epoch: RingEpoch, options: Options) -> Result<Self, InvalidLevel> {
         let needed = Needed::of(level, Access::Read, &homes)?;
         Ok(match level {
-            Level::Quorum | Level::Linearizable => Self::Strict(StrictQuorum::in_scope(scope, homes, epoch, options)?),
             Level::All => Self::Strict(StrictQuorum::all(homes, epoch)),
             Level::Any | Level::One | Level::Counts { .. } => Self::Plain(PlainQuorum { homes, needed }),
+            _ => Self::Strict(StrictQuorum::at(level, homes, epoch, options)?),
         })
     }
 
@@ -159,20 +153,13 @@ impl WriteQuorum {
     ///
     /// # Errors
     /// [`InvalidLevel`] if the level does not exist for this many replicas.
-    pub fn of(
-        level: impl Into<ScopedLevel>,
-        homes: PreferenceList,
-        epoch: RingEpoch,
-        options: Options,
-    ) -> Result<Self, InvalidLevel> {
-        let scoped = level.into();
-        let (level, scope) = (scoped.base(), scoped.scope());
+    pub fn of(level: Level, homes: PreferenceList, epoch: RingEpoch, options: Options) -> Result<Self, InvalidLevel> {
         let needed = Needed::of(level, Access::Write, &homes)?;
         Ok(match level {
-            Level::Quorum | Level::Linearizable => Self::Strict(StrictQuorum::in_scope(scope, homes, epoch, options)?),
             Level::All => Self::Strict(StrictQuorum::all(homes, epoch)),
             Level::One | Level::Counts { .. } => Self::Plain(PlainQuorum { homes, needed }),
             Level::Any => Self::Sloppy(SloppyQuorum { homes, needed }),
+            _ => Self::Strict(StrictQuorum::at(level, homes, epoch, options)?),
         })
     }
 
@@ -211,10 +198,10 @@ impl WriteQuorum {
         }
     }
 
-    /// Returns the scope: among which replicas the quorum is counted.
+    /// Returns the quorum's level, if the quorum is counted by region.
     #[must_use]
-    pub fn scope(&self) -> Scope {
-        if let Self::Strict(quorum) = self { quorum.scope } else { Scope::Cluster }
+    pub fn regional(&self) -> Option<Level> {
+        if let Self::Strict(quorum) = self { quorum.regional } else { None }
     }
 
     /// The replicas that a write at `level` reads first: a majority that meets all writes which a read at that level
@@ -222,12 +209,12 @@ impl WriteQuorum {
     #[must_use]
     pub fn needed_to_read(&self, level: Level) -> Needed {
         let homes = self.homes();
-        match self.scope() {
-            Scope::Cluster if level == Level::All => {
-                Needed::in_scope(Scope::Each, homes, Options::default()).expect("it names no region")
+        match self.regional() {
+            None if level == Level::All => {
+                Needed::by_region(Level::EachQuorum, homes, Options::default()).expect("it names no region")
             }
-            Scope::Cluster | Scope::Within(_) => Needed::majority(homes),
-            Scope::Local | Scope::Region(_) | Scope::Each => self.needed(),
+            None => Needed::majority(homes),
+            Some(_) => self.needed(),
         }
     }
 
@@ -235,11 +222,12 @@ impl WriteQuorum {
     /// reads first.
     #[must_use]
     pub fn series(&self, level: Level) -> Series {
-        let (homes, scope) = (self.homes(), self.scope());
-        if homes.has_regions() && (scope == Scope::Each || level == Level::All) {
+        let (homes, regional) = (self.homes(), self.regional());
+        if homes.has_regions() && (regional == Some(Level::EachQuorum) || level == Level::All) {
             return Series::EACH_REGION;
         }
-        let local = scope.region().and_then(|local| (0..).zip(homes.regions()).find(|(_, it)| *it == local));
+        let local =
+            regional.and_then(Level::region).and_then(|local| (0..).zip(homes.regions()).find(|(_, it)| *it == local));
         local.map_or(Series::MAJORITY, |(index, _)| Series::of_region(index))
     }
 

@@ -11,7 +11,6 @@ use smallvec::SmallVec;
 use crate::defect::Defect;
 use crate::options::Options;
 use crate::quorum::level::{Access, InvalidLevel, Level, majority};
-use crate::quorum::scope::Scope;
 
 /// A list of some replicas of a key, which usually needs no allocation.
 pub type Nodes = SmallVec<NodeId, 4>;
@@ -38,36 +37,37 @@ impl Needed {
         Self { counts: homes.halves().map(Places::count).map(rule), among: homes.halves(), in_each_region: false }
     }
 
-    /// Returns the replicas that a level needs, with or without a scope.
+    /// Returns the replicas that a level needs, in each region if the level counts by region.
     ///
     /// # Errors
-    /// The level is invalid for these replicas, as in [`Needed::of`] and [`Needed::in_scope`].
-    pub fn at(level: crate::ScopedLevel, access: Access, homes: &PreferenceList) -> Result<Self, InvalidLevel> {
-        match level.scope() {
-            Scope::Cluster => Self::of(level.base(), access, homes),
-            scope => Self::in_scope(scope, homes, Options::default()),
+    /// The level is invalid for these replicas, as in [`Needed::of`] and [`Needed::by_region`].
+    pub fn at(level: Level, access: Access, homes: &PreferenceList) -> Result<Self, InvalidLevel> {
+        if level.is_regional() {
+            Self::by_region(level, homes, Options::default())
+        } else {
+            Self::of(level, access, homes)
         }
     }
 
-    /// A majority in a scope.
+    /// The majorities of a level that counts by region. For any other level, a majority of all replicas.
     ///
     /// # Errors
-    /// [`InvalidLevel::NoRegion`] if the scope is local and names no region, but the replicas are placed by region.
-    pub fn in_scope(scope: Scope, homes: &PreferenceList, options: Options) -> Result<Self, InvalidLevel> {
+    /// [`InvalidLevel::NoRegion`] for `local_quorum` without a region, if the replicas are placed by region.
+    pub fn by_region(level: Level, homes: &PreferenceList, options: Options) -> Result<Self, InvalidLevel> {
         let most = |places: Places| majority(places.count()).min(places.count());
         let of_all = Self::majority(homes);
-        match scope {
-            Scope::Local if homes.has_regions() => Err(InvalidLevel::NoRegion),
-            Scope::Local | Scope::Cluster | Scope::Within(_) => Ok(of_all),
-            Scope::Region(region) => {
+        match level {
+            Level::LocalQuorum if homes.has_regions() => Err(InvalidLevel::NoRegion),
+            Level::LocalQuorumIn(region) => {
                 let needs_both = !options.has(Defect::EmptyHalfIsMet) || homes.regions().all(|it| it != region);
                 let among = if needs_both { homes.local(region) } else { homes.in_region(region) };
                 Ok(Self { counts: among.map(most), among, in_each_region: false })
             }
-            Scope::Each => {
+            Level::EachQuorum => {
                 let counts = [0, 1].map(|half| homes.regions().map(|it| most(homes.in_region(it)[half])).sum());
                 Ok(Self { counts, in_each_region: !options.has(Defect::EachQuorumBySum), ..of_all }.max(of_all))
             }
+            _ => Ok(of_all),
         }
     }
 

@@ -44,7 +44,6 @@ use crate::notes::Mark;
 use crate::options::Options;
 use crate::quorum::announce::Announcement;
 use crate::quorum::level::{InvalidLevel, Level};
-use crate::quorum::scope::ScopedLevel;
 use crate::quorum::size::WriteQuorum;
 use crate::quorum::tally::{Needed, Nodes, Progress, Tally};
 use crate::replica::record::Role;
@@ -261,7 +260,7 @@ impl Write {
     /// [`InvalidLevel`] if the level does not exist for the new replicas. The write then goes on as before.
     pub fn moved(&mut self, now: Tick, moved: Moved, out: &mut Out) -> Result<(), InvalidLevel> {
         let Moved { homes, down, epoch, since } = moved;
-        let level = ScopedLevel::new(self.plan.level, self.plan.quorum.scope());
+        let level = self.plan.quorum.regional().unwrap_or(self.plan.level);
         let quorum = WriteQuorum::of(level, homes.clone(), epoch, self.plan.options)?;
         if self.answered || !self.follows_layout() {
             return Ok(());
@@ -286,7 +285,8 @@ impl Write {
 
     /// A write counts only by the layout that its replicas have, at a local level too.
     fn follows_layout(&self) -> bool {
-        !self.plan.options.has(Defect::LocalWithoutEpoch) || self.plan.quorum.scope().region().is_none()
+        !self.plan.options.has(Defect::LocalWithoutEpoch)
+            || self.plan.quorum.regional().and_then(Level::region).is_none()
     }
 
     fn start(&mut self, now: Tick, out: &mut Out) {

@@ -2,9 +2,9 @@
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use quorate_node::env::{Ending, Op};
+use quorate_protocol::Level;
 use quorate_protocol::api::failure::Outcome;
 use quorate_protocol::api::staleness::StalenessBound;
-use quorate_protocol::{Scope, ScopedLevel};
 
 /// The label for the operation of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -41,14 +41,14 @@ impl From<Outcome> for Ended {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct LevelLabel(ScopedLevel);
+pub(super) struct LevelLabel(Level);
 
 impl LevelLabel {
     /// Leaves out the region and the bound: clients may name any, and each would make new series.
-    pub(super) fn of(level: ScopedLevel) -> Self {
-        Self(match level.scope() {
-            Scope::Region(_) => ScopedLevel::new(level.base(), Scope::Local),
-            Scope::Within(_) => ScopedLevel::new(level.base(), Scope::Within(StalenessBound::MAX)),
+    pub(super) fn of(level: Level) -> Self {
+        Self(match level {
+            Level::LocalQuorumIn(_) => Level::LocalQuorum,
+            Level::Within(_) => Level::Within(StalenessBound::MAX),
             _ => level,
         })
     }
@@ -57,7 +57,7 @@ impl LevelLabel {
 impl EncodeLabelValue for LevelLabel {
     fn encode(&self, encoder: &mut LabelValueEncoder) -> Result<(), std::fmt::Error> {
         use std::fmt::Write;
-        if self.0.scope().bound().is_some() { encoder.write_str("within") } else { write!(encoder, "{}", self.0) }
+        if self.0.bound().is_some() { encoder.write_str("within") } else { write!(encoder, "{}", self.0) }
     }
 }
 

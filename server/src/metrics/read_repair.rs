@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_protocol::ScopedLevel;
+use quorate_protocol::Level;
 use quorate_protocol::paxos::{PaxosReply, PaxosRequest};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_ring::NodeId;
@@ -28,7 +28,7 @@ impl Repairs {
     }
 
     /// Notes a request that the read sends. A repair counts its receiver as stale.
-    pub(crate) fn sent(&mut self, level: ScopedLevel, to: NodeId, request: &ReplicaRequest, metrics: &Metrics) {
+    pub(crate) fn sent(&mut self, level: Level, to: NodeId, request: &ReplicaRequest, metrics: &Metrics) {
         let (ReplicaRequest::Replicate { .. } | ReplicaRequest::Paxos { request: PaxosRequest::Accept { .. }, .. }) =
             request
         else {
@@ -41,7 +41,7 @@ impl Repairs {
     }
 
     /// Notes a replica's reply, which may complete a repair.
-    pub(crate) fn replied(&mut self, level: ScopedLevel, from: NodeId, reply: &ReplicaReply, metrics: &Metrics) {
+    pub(crate) fn replied(&mut self, level: Level, from: NodeId, reply: &ReplicaReply, metrics: &Metrics) {
         let has_it = match reply {
             ReplicaReply::Stored => true,
             ReplicaReply::Paxos(reply) => matches!(**reply, PaxosReply::Accepted { .. }),

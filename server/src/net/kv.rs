@@ -32,10 +32,10 @@ use quorate_protocol::{BucketId, ProtocolVersion};
 use quorate_ring::NodeId;
 use quorate_rpc::activity::Activity;
 use quorate_rpc::kv::{
-    Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, Diagnostics, FollowRequest, KeyValue,
-    KeyValueRequest, KeyValueResponse, LayoutReply, LayoutRequest, LinkReport, MoveProgress, NewsRequest, NotChanged,
-    OutcomeReply, OutcomeRequest, PartitionStatus, QueryReply, QueryRequest, ReadReply, ReadRequest, ScanReply,
-    ScanRequest, ScopedDoors, SettleRequest, Sibling, Status, TimeBounds, Topology, WriteReply, WriteRequest, Writes,
+    Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, Diagnostics, Doors, FollowRequest,
+    KeyValue, KeyValueRequest, KeyValueResponse, LayoutReply, LayoutRequest, LinkReport, MoveProgress, NewsRequest,
+    NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, QueryReply, QueryRequest, ReadReply, ReadRequest,
+    ScanReply, ScanRequest, SettleRequest, Sibling, Status, TimeBounds, Topology, WriteReply, WriteRequest, Writes,
 };
 use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
@@ -69,11 +69,11 @@ impl KvService {
     /// Begins a call.
     pub(crate) fn begin(&self, message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
         let is_plain = !self.server.node.env.tracer.is_on() && !matches!(message, KeyValueRequest::Traced { .. });
-        if is_plain && self.is_free() { self.serve_call(message) } else { self.begin_in_scope(message) }
+        if is_plain && self.is_free() { self.serve_call(message) } else { self.begin_by_region(message) }
     }
 
     #[inline(never)]
-    fn begin_in_scope(&self, mut message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
+    fn begin_by_region(&self, mut message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
         let (tracer, mut given) = (&self.server.node.env.tracer, None);
         if let KeyValueRequest::Traced { parent, call } = message {
             let Some(call) = postcard::from_bytes(&call).ok().filter(KeyValueRequest::is_traceable) else {
@@ -251,7 +251,7 @@ impl KeyValue for KvService {
         Box::pin(service::copy(self.serving()?, bucket, key)).await
     }
 
-    async fn doors(self, _: Context) -> ScopedDoors {
+    async fn doors(self, _: Context) -> Doors {
         self.server.doors.clone().for_client_of(self.version)
     }
 

@@ -114,7 +114,7 @@ async fn an_answer_counts_until_its_caller_takes_it() {
             quorate_node::coordinator::request::Request::linearizable_read(key.clone(), node.now().after(60_000_000));
         let answer = quorate_node::coordinator::run(
             node,
-            quorate_node::coordinator::request::Request { level: level.into(), ..request },
+            quorate_node::coordinator::request::Request { level, ..request },
             Permit::default(),
         );
         super::eventually("the operation has ended", || node.env.background.is_empty()).await;

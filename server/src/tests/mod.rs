@@ -177,7 +177,7 @@ pub(crate) fn read(key: &'static str, level: Level) -> ReadRequest {
     ReadRequest {
         bucket: BucketId(0),
         key: key.into(),
-        level: Some(level.into()),
+        level: Some(level),
         seen: None,
         micros_left: 20_000_000,
         shows_newest: false,
@@ -192,7 +192,7 @@ pub(crate) fn put(key: &'static str, value: impl Into<Vec<u8>>, level: Level) ->
         ttl_ms: None,
         fence: None,
         context: WriteContext::Blind,
-        level: Some(level.into()),
+        level: Some(level),
         op: OpId { client: ClientId(7), lane: 0, seq: 1, issued_ms: 1 },
         attempt: Attempt(0),
         session: None,

@@ -45,7 +45,7 @@ async fn a_new_node_serves_no_client_and_is_no_replica() {
         partition: None,
         with_values: false,
         keys_max: 1,
-        level: Some(Level::One.into()),
+        level: Some(Level::One),
         micros_left: 1_000_000,
         shows_newest: false,
     };

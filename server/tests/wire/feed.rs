@@ -7,7 +7,7 @@ use quorate_protocol::api::feed::{FeedItem, FeedReply, FeedRequest, LogPosition,
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::membership::incarnation::{IncarnationId, Position, Sighting};
 use quorate_protocol::membership::layout::{FeedChange, Layout, LayoutChange};
-use quorate_protocol::{BootId, BucketId, Context, ScopedLevel};
+use quorate_protocol::{BootId, BucketId, Context, Level};
 use quorate_ring::{NodeId, PartitionId, RingEpoch};
 
 use super::{KeyValueRequest, KeyValueResponse, bucket, dot, failure, key, line, read};
@@ -40,7 +40,7 @@ pub(super) fn messages(lines: &mut String, layout: &Layout) {
     let polled =
         vec![Polled::Skipped, Polled::Gone, Polled::Unchanged, Polled::Some(at, vec![]), Polled::All(at, vec![])];
     line(lines, "polled", &TaskResponse::Poll(polled));
-    line(lines, "within", &"within:2s".parse::<ScopedLevel>().expect("a level"));
+    line(lines, "within", &"within:2s".parse::<Level>().expect("a level"));
     line(lines, "bounded read", &KeyValueRequest::ReadBounded { request: read() });
     let answers = [Staleness::Local { behind_micros: 300 }, Staleness::Behind { micros: Some(9) }, Staleness::Session];
     line(lines, "staleness", &answers);

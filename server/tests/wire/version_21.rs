@@ -18,7 +18,7 @@ use quorate_protocol::quorum::announce::{Recalled, StoredAttempts};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::transaction::key_names::{KeyNames, Role};
 use quorate_protocol::transaction::votes::{KeyName, Stage, Update};
-use quorate_protocol::{Body, BucketId, Context, KeyRecord, ProtocolVersion, ScopedLevel, Siblings};
+use quorate_protocol::{Body, BucketId, Context, KeyRecord, Level, ProtocolVersion, Siblings};
 use quorate_ring::{NodeId, PartitionId, RingEpoch};
 use quorate_rpc::kv::{Diagnostics, FollowRequest, KeyValueResponse, LinkReport};
 
@@ -117,7 +117,7 @@ fn large_clusters(lines: &mut String) {
     let keys = vec![HeldKey::new(PartitionId(9), key(), record, Wanted::Digests, 0)];
     line(lines, "digests", &TaskResponse::Digests(HeldPage { keys, until: Some(key()), refused: Vec::new() }.into()));
     line(lines, "range share", &TaskRequest::RangeShare(300, RangeEnd::default(), request.into()));
-    let bound = "within:2s".parse::<ScopedLevel>().ok().and_then(|level| level.scope().bound()).expect("a bound");
+    let bound = "within:2s".parse::<Level>().ok().and_then(|level| level.bound()).expect("a bound");
     let read = BoundedRead { bucket, key: key(), bound, seen: None };
     line(lines, "read within", &TaskRequest::ReadWithin(read.into()));
     let within = TaskResponse::ReadWithin(Staleness::Local { behind_micros: 300 }, Some(Siblings::empty()));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_protocol::api::message::WriteContext;
 use quorate_protocol::paxos::state::{Expect, Function};
 use quorate_protocol::paxos::{Change, Token};
-use quorate_protocol::{Body, Level, OpId, Scope, ScopedLevel, SealedContext};
+use quorate_protocol::{Body, Level, OpId, SealedContext};
 
 use super::Client;
 use crate::collection::Collection;
@@ -27,7 +27,7 @@ pub(super) const LOCK: Key = Key(0);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Intent {
     pub(crate) key: Key,
-    pub(crate) level: ScopedLevel,
+    pub(crate) level: Level,
     pub(crate) what: Doing,
 }
 
@@ -71,7 +71,7 @@ impl Client {
     pub(crate) fn draw(&mut self, options: &Options, done: u32) -> Intent {
         if let (true, Some(unsettled)) = (std::mem::take(&mut self.settles), self.unknown) {
             let unsettled = Unsettled { settle: !done.is_multiple_of(4), ..unsettled };
-            return Intent { key: unsettled.key, level: Level::Linearizable.into(), what: Doing::Settle(unsettled) };
+            return Intent { key: unsettled.key, level: Level::Linearizable, what: Doing::Settle(unsettled) };
         }
         let key = match self.update {
             Some(key) => key,
@@ -83,7 +83,7 @@ impl Client {
         self.settles_first = !options.seed.wrapping_add(self.id.into()).is_multiple_of(2);
         if let (Doing::Change { .. }, Some(op)) = (&what, self.unknown_writes.to_settle(&key)) {
             let unsettled = *self.noted.iter().find(|it| it.op == op).expect("it was noted");
-            return Intent { key, level: Level::Linearizable.into(), what: Doing::Settle(unsettled) };
+            return Intent { key, level: Level::Linearizable, what: Doing::Settle(unsettled) };
         }
         let weak = match of_key.workload {
             Workload::Chain | Workload::Increment => WEAK_READS_PERMILLE,
@@ -97,9 +97,9 @@ impl Client {
             Doing::Write { .. } => self.random.pick(&of_key.levels.writes),
         };
         let what = if options.traffic == Traffic::Lock { self.guarded(key, what) } else { what };
-        let local = options.has_regions().then(|| Scope::Region(options.region(self.id.into())));
-        let scope = local.map(|local| self.random.pick(&[local, local, local, Scope::Each, Scope::Cluster]));
-        Intent { key, level: ScopedLevel::new(level, scope.unwrap_or_default()), what }
+        let local = options.has_regions().then(|| Level::LocalQuorumIn(options.region(self.id.into())));
+        let scope = local.map(|local| self.random.pick(&[local, local, local, Level::EachQuorum, Level::Quorum]));
+        Intent { key, level: scope.map_or(level, |scope| level.refined(scope)), what }
     }
 
     /// Picks a key at random. Among keys whose operations a linearizability search checks, prefers the key whose turn
@@ -270,7 +270,7 @@ impl Client {
             }
         };
         let level = if workload.is_linearizable() { Level::Linearizable } else { Level::Quorum };
-        Intent { key, level: level.into(), what }
+        Intent { key, level, what }
     }
 
     /// Makes some of the client's puts expire, soon or a little later. Now and then it sets an expiry on the existing
@@ -318,7 +318,7 @@ impl Client {
         } else {
             Change::Write(Body::Value(self.value()))
         };
-        Intent { key, level: Level::Linearizable.into(), what: change(to, Vec::new()) }
+        Intent { key, level: Level::Linearizable, what: change(to, Vec::new()) }
     }
 }
 

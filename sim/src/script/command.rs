@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use quorate_protocol::api::collection::{Command as Edit, Counter, Kind};
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{Defect, Level, ScopedLevel};
+use quorate_protocol::{Defect, Level};
 use quorate_ring::{NodeId, PreferenceList};
 
 use super::{KEY, Mistake};
@@ -97,7 +97,7 @@ pub(super) enum Wish {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Deed {
     pub(super) client: u8,
-    pub(super) level: ScopedLevel,
+    pub(super) level: Level,
     /// The coordinators that the client tries, in order.
     pub(super) via: Vec<NodeId>,
     pub(super) what: What,
@@ -308,7 +308,7 @@ impl<'a> Words<'a> {
             What::Get | What::Put(..) | What::Delete(_) => {
                 self.named("level")?.ok_or(Mistake::Missing { what: "level" })?
             }
-            What::Cas(..) | What::Increment | What::Settle => Level::Linearizable.into(),
+            What::Cas(..) | What::Increment | What::Settle => Level::Linearizable,
         };
         let ttl = self.named.remove("ttl").map(span).transpose()?;
         let via = self.named.remove("via").ok_or(Mistake::Missing { what: "via" })?;
@@ -421,7 +421,7 @@ mod tests {
     fn a_line_is_read_word_by_word() {
         let put = "begin put c1 k1 v1 context level=r2w1 via=n1,n2 ttl=2s".parse();
         let what = What::Put("v1".to_owned(), Sight::Context);
-        let level = Level::Counts { r: 2, w: 1 }.into();
+        let level = Level::Counts { r: 2, w: 1 };
         let deed = Deed { client: 1, level, via: vec![NodeId(1), NodeId(2)], what, ttl: Some(2_000_000) };
         assert_eq!(put, Ok(Command::Do { deed, waits: false }));
         assert_eq!("run 20ms".parse(), Ok(Command::Run { micros: 20_000 }));

@@ -21,7 +21,7 @@ use quorate_protocol::membership::layout::{BucketSpec, Clear, Group, LayoutChang
 use quorate_protocol::paxos::{Expect, Function};
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::transaction::votes::{KeyName, Part, Update};
-use quorate_protocol::{Attempt, Body, BucketId, BucketProperties, ClientId, Level, OpId, Scope, ScopedLevel};
+use quorate_protocol::{Attempt, Body, BucketId, BucketProperties, ClientId, Level, OpId};
 use quorate_ring::Copies;
 
 use super::World;
@@ -62,8 +62,8 @@ fn bucket(name: &str) -> BucketProperties {
     BucketProperties::new(name.parse().expect("a name"), 3, WriteMode::Mixed)
 }
 
-async fn read(node: &Node<impl Env>, name: &str, key: u8, level: impl Into<ScopedLevel>) -> Option<Vec<u64>> {
-    let (bucket, key, level) = (bucket(name).id, Key(key).name(), Some(level.into()));
+async fn read(node: &Node<impl Env>, name: &str, key: u8, level: Level) -> Option<Vec<u64>> {
+    let (bucket, key, level) = (bucket(name).id, Key(key).name(), Some(level));
     let found = service::read(
         node,
         ReadRequest { bucket, key, level, seen: None, micros_left: DEADLINE_MICROS, shows_newest: false },
@@ -123,7 +123,7 @@ impl Run {
                 let copies = self.world.layout().regions().copies.get(&BucketId(0)).cloned();
                 let replicas = copies.as_ref().map_or(if is_single { 1 } else { 3 }, Copies::total);
                 let properties = BucketProperties { replicas, ..bucket };
-                BucketSpec { properties, copies, scope: Scope::Cluster }.change(self.world.layout(), true)
+                BucketSpec { properties, copies, scope: Default::default() }.change(self.world.layout(), true)
             }
         };
         let epoch = self.world.layout().epoch();
@@ -154,7 +154,7 @@ impl Run {
             ttl_ms: None,
             fence: None,
             context: WriteContext::Concurrent,
-            level: Some(self.random.pick(&[Level::Any, Level::One, Level::Quorum]).into()),
+            level: Some(self.random.pick(&[Level::Any, Level::One, Level::Quorum])),
             op: self.op(step, OpId::EVENTUAL),
             attempt: Attempt(0),
             session: None,
@@ -171,7 +171,7 @@ impl Run {
         let (key, level) = (self.random.pick(&[0, 1]), self.random.pick(&[Level::Quorum, Level::Linearizable]));
         self.spawn(async move |node, told| {
             let region = node.layout().regions().of(node.me()).filter(|_| level == Level::Quorum);
-            let level = ScopedLevel::new(level, region.map_or(Scope::Cluster, Scope::Region));
+            let level = region.map_or(level, Level::LocalQuorumIn);
             let cleared = told.borrow().cleared;
             let found = read(node, "gone", key, level).await.unwrap_or_default();
             assert!(found.iter().all(|step| *step > cleared), "{found:?} are back after the clear of step {cleared}");

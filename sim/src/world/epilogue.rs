@@ -120,7 +120,7 @@ impl World {
             partition: None,
             with_values: true,
             keys_max: 100,
-            level: Some(Level::All.into()),
+            level: Some(Level::All),
             finishes: false,
             micros_left: DEADLINE_MICROS,
             shows_newest: false,

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use quorate_checker::history::Outcome;
 use quorate_checker::level::split_session;
 use quorate_protocol::membership::layout::{BucketSpec, Layout, RegionChange, Regions};
-use quorate_protocol::{Dot, Scope, ScopedLevel, Tick};
+use quorate_protocol::{Dot, Level, Tick};
 use quorate_ring::{Copies, NodeId, Places, REPLICAS_MAX, Region};
 
 use super::moves::LOSES_DISKS;
@@ -106,7 +106,7 @@ impl World {
         let (placed, history) = (self.placed(key), &self.recorder.history);
         dots.iter().filter_map(|given| given.index).find_map(|index| {
             let write = history.operations.get(index).filter(|it| it.outcome == Outcome::Ok)?;
-            let level: ScopedLevel = split_session(history.names.word_text(write.level?)).0.parse().ok()?;
+            let level: Level = split_session(history.names.word_text(write.level?)).0.parse().ok()?;
             let lacks = |home: &NodeId| {
                 let record = self.nodes[home].disk.current().records.get(&key);
                 let has = |dot: Dot| {
@@ -117,9 +117,9 @@ impl World {
             };
             let most_lack = |among: Places| 2 * placed.homes.at(among).filter(lacks).count() > among.count().into();
             let misses = |region: &Region| placed.homes.local(*region).into_iter().all(most_lack);
-            let region = match level.scope() {
-                Scope::Each => placed.homes.regions().find(misses),
-                scope => scope.region().filter(misses),
+            let region = match level {
+                Level::EachQuorum => placed.homes.regions().find(misses),
+                _ => level.region().filter(misses),
             }?;
             let words = format!(
                 "#{index} of {key} was acknowledged at {level}, and a quorum of {region} lacks it at {} us",

@@ -129,7 +129,7 @@ impl World {
         }
         if let (Some(key), Some(level)) = (self.follower.to_read.front().copied(), self.follower.level) {
             let level = if self.options.is_linearizable(key) || level == Level::One { level } else { Level::Quorum };
-            self.begin(client, Vec::new(), Intent { key, level: level.into(), what: Doing::Read });
+            self.begin(client, Vec::new(), Intent { key, level, what: Doing::Read });
         }
     }
 

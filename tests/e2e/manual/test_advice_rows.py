@@ -96,9 +96,6 @@ ELSEWHERE = {
     "somebody else has made backup": (
         f"{PLACES}::test_the_first_of_two_backups_stays_with_or_without_conditional_writes"
     ),
-    "cannot be used here: name it for a read": (
-        "protocol/src/quorum/scope.rs::a_scope_is_one_word_and_only_quorum_has_one"
-    ),
     "has no room for a converted copy": (
         "server/src/store/format1/tests.rs::a_full_disk_leaves_format_1_and_gives_the_room_back"
     ),

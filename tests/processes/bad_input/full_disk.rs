@@ -158,7 +158,7 @@ async fn a_full_disk_refuses_writes_serves_reads_and_costs_the_cluster_nothing()
     assert_kept(&cluster, &receipts).await;
     // Others do what n1 cannot.
     let kv = cluster.connect(Client::builder().deadline(Duration::from_secs(10))).await;
-    let written = kv.put("after", "v").level(Level::Quorum).await.unwrap_or_else(|error| panic!("{error}"));
+    let written = kv.put("after", "v").at_level(Level::Quorum).await.unwrap_or_else(|error| panic!("{error}"));
     let report = written.receipt().replicas.iter().find(|report| report.node == N1).expect("n1 is a home replica");
     assert!(report.status != ReplicaStatus::Answered, "{:?}", written.receipt());
     let refused = cluster.direct(N2).await.put("all", "v", Level::All).await.expect_err("n1 cannot");

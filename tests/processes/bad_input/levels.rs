@@ -19,7 +19,7 @@ async fn an_impossible_level_is_refused_before_any_message() {
 
     let level = Level::Counts { r: 5, w: 5 };
     let reason = Reason::InvalidLevel(InvalidLevel::Impossible { level, replicas: 3 });
-    let error = cluster.client().await.put("k", "x").level(level).await.expect_err("five of three");
+    let error = cluster.client().await.put("k", "x").at_level(level).await.expect_err("five of three");
     assert_eq!((error.reason(), error.outcome()), (Some(&reason), Outcome::NotApplied), "{error}");
     assert!(matches!(error, Error::Invalid { .. }) && !error.is_retryable(), "the client itself refused: {error}");
 

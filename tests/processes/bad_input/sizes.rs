@@ -76,18 +76,18 @@ async fn as_many_siblings_of_the_largest_size_as_a_bucket_allows_fit_into_every_
     let patient = AttemptOptions { silence_micros: 30_000_000, ..AttemptOptions::default() };
     let kv = cluster.connect(Client::builder().deadline(std::time::Duration::from_secs(30)).attempts(patient)).await;
     for number in 0..SIBLINGS {
-        let put = kv.put("k", vec![b'a' + number; VALUE_BYTES_MAX]).concurrent().level(Level::All);
+        let put = kv.put("k", vec![b'a' + number; VALUE_BYTES_MAX]).concurrent().at_level(Level::All);
         let Err(error) = put.await else { continue };
         assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
         eventually(&format!("write {number} is there"), async || {
-            let read = kv.get("k").level(Level::All).await.map_err(|error| error.to_string())?;
+            let read = kv.get("k").at_level(Level::All).await.map_err(|error| error.to_string())?;
             seen(read.values().any(|value| value[0] == b'a' + number), read.siblings().len())
         })
         .await;
     }
-    let read = kv.get("k").level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
+    let read = kv.get("k").at_level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(read.siblings().len(), usize::from(SIBLINGS));
     assert!(read.values().all(|value| value.len() == VALUE_BYTES_MAX));
-    kv.put("k", "small").context(read.context()).level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
+    kv.put("k", "small").context(read.context()).at_level(Level::All).await.unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(kv.get("k").await.unwrap_or_else(|error| panic!("{error}")).siblings().len(), 1);
 }

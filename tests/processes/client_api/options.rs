@@ -114,7 +114,7 @@ async fn every_level_is_one_word_and_replaces_the_one_before() -> Tested {
     let within = Level::within(Duration::from_secs(2));
     let kv = cluster.connect(Client::builder().at_level(within)).await.deadline(HOUR);
     assert_eq!(kv.get("a").await?.level().to_string(), "within:2s");
-    assert_eq!(kv.get("a").level(Level::Quorum).await?.level(), Level::Quorum);
+    assert_eq!(kv.get("a").at_level(Level::Quorum).await?.level(), Level::Quorum);
     assert_eq!(kv.put("a", "1").at_level(Level::EACH_QUORUM).await?.level().to_string(), "each_quorum");
     assert_eq!(kv.get("a").at_level(Level::LOCAL_QUORUM).await?.level().to_string(), "local_quorum");
     assert_eq!(kv.at_level(Level::All).bucket("default").get("a").await?.level(), Level::All);

@@ -72,7 +72,6 @@ async fn transactions(kv: &Client, key: &str, others: &[String]) -> Tested {
         t.number(key).await
     })
     .await?;
-    kv.transaction(async |t| t.number("the released method, if it borrows nothing").await).await?;
     let id = kv.commit().incr(key, 1).await?.id();
     kv.commit().incr(key, 1).outcome(id).await?;
     kv.snapshot(others.iter().map(|other| other.as_str())).await?;
@@ -162,8 +161,7 @@ fn no_public_future_or_stream_is_left_out() {
             continue;
         }
         let name = signature.split("fn ").nth(1).and_then(|it| it.split(['(', '<']).next()).expect("a name");
-        // These two take a function that changes what it captures. `run` and `catch_up` are their spawnable forms.
         let is_called = here.contains(&format!(".{name}(")) || here.contains(&format!(".{name}::<"));
-        assert!(is_called || ["each", "until_end"].contains(&name), "call `{signature}` in a task");
+        assert!(is_called, "call `{signature}` in a task");
     }
 }

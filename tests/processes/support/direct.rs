@@ -72,7 +72,7 @@ impl Direct {
         let request = ReadRequest {
             bucket: BucketId(0),
             key,
-            level: Some(level.into()),
+            level: Some(level),
             seen: None,
             micros_left: self.micros(),
             shows_newest: false,
@@ -127,7 +127,7 @@ impl Direct {
             ttl_ms: None,
             fence: None,
             context,
-            level: level.into().map(Into::into),
+            level: level.into(),
             op: OpId { client: self.client, lane: 0, seq, issued_ms: seq },
             attempt: Attempt(0),
             session: None,

@@ -78,17 +78,17 @@ impl Cleanup {
 
 impl Key {
     async fn sweep(&mut self, bucket: &Bucket) -> Result<(), Error> {
-        if self.state == State::Deleted && bucket.get(&self.name).level(Level::All).await?.siblings().is_empty() {
+        if self.state == State::Deleted && bucket.get(&self.name).at_level(Level::All).await?.siblings().is_empty() {
             self.state = State::Gone;
             return Ok(());
         }
         // A read at `all` has repaired the replicas, so a majority now has what that read found.
         let level = if self.is_linearizable { Level::Linearizable } else { Level::Quorum };
-        let read = bucket.get(&self.name).level(level).await?;
+        let read = bucket.get(&self.name).at_level(level).await?;
         match read.token() {
             _ if read.siblings().is_empty() => {}
             Some(token) if self.is_linearizable => drop(bucket.cas(&self.name).expect(token).delete().await?),
-            _ => drop(bucket.delete(&self.name).context(read.context()).level(level).await?),
+            _ => drop(bucket.delete(&self.name).context(read.context()).at_level(level).await?),
         }
         self.state = State::Deleted;
         Ok(())

@@ -11,7 +11,7 @@ use quorate_checker::history::KeyId;
 use quorate_checker::promises::Facts;
 use quorate_client::Client;
 use quorate_protocol::membership::layout::Layout;
-use quorate_protocol::{BucketName, Level, ScopedLevel};
+use quorate_protocol::{BucketName, Level};
 
 use super::TTL;
 use super::workload::Recorded;
@@ -82,7 +82,7 @@ impl Conditions {
             return Err(Unjudged::ReplicaLost);
         }
         // Levels below `quorum` do not check the ring epoch, so they may count nodes that are no replicas any more.
-        let is_weak = |level: ScopedLevel| !matches!(level.base(), Level::Quorum | Level::All | Level::Linearizable);
+        let is_weak = |level: Level| !matches!(level.base(), Level::Quorum | Level::All | Level::Linearizable);
         let is_at_rest = was == is && is.is_settled() && is.homes.len() == usize::from(bucket.replicas);
         let is_known = recorded.epochs.iter().all(|epoch| *epoch >= before.epoch());
         if (is_weak(recorded.level.read) || is_weak(recorded.level.write)) && !(is_at_rest && is_known) {

@@ -5,7 +5,7 @@ use quorate_lab::cluster::RegionError;
 use quorate_lab::level::Levels;
 use quorate_protocol::api::failure::Reason;
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{InvalidLevel, Level, Scope, ScopedLevel};
+use quorate_protocol::{InvalidLevel, Level};
 use quorate_ring::{Copies, Region};
 
 use super::Live;
@@ -21,7 +21,7 @@ pub(super) enum LevelsError {
     Region(#[from] RegionError),
     #[error("local_quorum needs a region: write local_quorum@REGION, or give --region")]
     NoRegion,
-    #[error("the bucket takes only linearizable writes: write {}", Levels { write: Level::Linearizable.into(), ..*.0 })]
+    #[error("the bucket takes only linearizable writes: write {}", Levels { write: Level::Linearizable, ..*.0 })]
     LinOnly(Levels),
     #[error("{0} cannot be probed: linearizable reads are judged only with linearizable writes")]
     Unjudged(Levels),
@@ -39,7 +39,7 @@ pub(super) fn choose(options: &Live, client: &Client, region: Option<Region>) ->
     for level in options.levels.iter().map(|level| level.in_region(region)) {
         level.check(bucket.replicas)?;
         level.check_regions(&regions.nodes)?;
-        if [level.read.scope(), level.write.scope()].contains(&Scope::Local) {
+        if [level.read, level.write].contains(&Level::LocalQuorum) {
             return Err(LevelsError::NoRegion);
         }
         if level.write != Level::Linearizable && bucket.write_mode == WriteMode::LinOnly {
@@ -60,7 +60,7 @@ pub(super) fn choose(options: &Live, client: &Client, region: Option<Region>) ->
 fn defaults(mode: WriteMode, copies: Option<&Copies>) -> Vec<Levels> {
     let [one, quorum, linearizable] = [Level::One, Level::Quorum, Level::Linearizable].map(Levels::from);
     let regions = copies.into_iter().flat_map(Copies::iter);
-    let local = regions.map(|(region, _)| ScopedLevel::new(Level::Quorum, Scope::Region(region)).into());
+    let local = regions.map(|(region, _)| Level::LocalQuorumIn(region).into());
     let levels = [one, Levels { session: true, ..one }].into_iter().chain(local).chain([quorum, linearizable]);
     match mode {
         WriteMode::Mixed => levels.collect(),

@@ -143,7 +143,7 @@ impl<'a> Workload<'a> {
 
     async fn read(&self, process: u64, bucket: &Bucket) -> Option<Read> {
         let call = self.call(process);
-        let answer = bucket.clone().via(call.node).at(self.level.read).get(&self.key).await;
+        let answer = bucket.clone().via(call.node).at_level(self.level.read).get(&self.key).await;
         let read = answer.as_ref().ok();
         for sibling in read.into_iter().flat_map(Read::siblings) {
             let value = self.value(&sibling.value);
@@ -159,7 +159,7 @@ impl<'a> Workload<'a> {
 
     async fn put(&self, process: u64, bucket: &Bucket, read: &Read, value: String) {
         let (action, call) = (Action::Write { value: self.value(value.as_bytes()) }, self.call(process));
-        let put = bucket.clone().via(call.node).at(self.level.write).put(&self.key, value);
+        let put = bucket.clone().via(call.node).at_level(self.level.write).put(&self.key, value);
         let answer = put.context(read.context()).ttl(TTL).await;
         let shown = Some(self.seen(read.values()).values().into());
         let detail = Detail { covers: shown.clone(), shown, ..Detail::default() };

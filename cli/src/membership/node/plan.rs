@@ -9,7 +9,7 @@ use quorate_client::{Client, Status};
 use quorate_protocol::membership::layout::{Layout, Loss, Membership, Site};
 use quorate_protocol::membership::rebalance::{RECORD_BYTES_MIN, moving_max};
 use quorate_protocol::quorum::tally::Needed;
-use quorate_protocol::{Options, Scope};
+use quorate_protocol::{Level, Options};
 use quorate_ring::{NodeId, PartitionId, PreferenceList};
 
 use crate::membership::bucket::dropped_copies;
@@ -157,7 +157,8 @@ pub(super) fn without_local_majority<'a>(
     serves: impl Fn(NodeId) -> bool,
 ) -> BTreeSet<String> {
     let fails = |(list, region): &(&PreferenceList, _)| {
-        Needed::in_scope(Scope::Region(*region), list, Options::default()).is_ok_and(|it| !it.is_met(list, &serves))
+        Needed::by_region(Level::LocalQuorumIn(*region), list, Options::default())
+            .is_ok_and(|it| !it.is_met(list, &serves))
     };
     let all = lists.flat_map(|list| list.regions().map(move |region| (list, region)));
     all.filter(fails).map(|(_, region)| region.to_string()).collect()

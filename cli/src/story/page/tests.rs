@@ -11,7 +11,7 @@ fn scene(claims: Vec<Claim>) -> Scene {
     let operation = |client, act, call_ms, values| Operation {
         client,
         key: "x".to_owned(),
-        level: Level::One.into(),
+        level: Level::One,
         via: None,
         act,
         call: Duration::from_millis(call_ms),
@@ -22,7 +22,7 @@ fn scene(claims: Vec<Claim>) -> Scene {
     let write =
         |value: &str, call_ms| operation(0, Act::Write { value: value.to_owned(), shown: None }, call_ms, vec![]);
     let run = Run {
-        level: Level::One.into(),
+        level: Level::One,
         clients: vec!["W".to_owned(), "R".to_owned()],
         operations: vec![write("1", 10), write("<2>", 121), operation(1, Act::Read, 180, vec!["1".into()])],
         stamps: Vec::new(),

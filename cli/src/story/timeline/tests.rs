@@ -15,7 +15,7 @@ fn operation(client: usize, act: Act, span: (u64, u64), ending: Ending, values: 
     Operation {
         client,
         key: "x".to_owned(),
-        level: Level::One.into(),
+        level: Level::One,
         via: Some(NodeId(client as u64 + 1)),
         act,
         call: ms(span.0),
@@ -35,7 +35,7 @@ fn read(client: usize, value: &str, span: (u64, u64)) -> Operation {
 
 fn run(operations: Vec<Operation>) -> Run {
     Run {
-        level: Level::One.into(),
+        level: Level::One,
         clients: vec!["W".to_owned(), "R".to_owned()],
         operations,
         stamps: Vec::new(),

@@ -106,10 +106,10 @@ pub(crate) fn wait(caller: &Caller, args: &[Bytes]) -> Answer {
     let copies = caller.gateway.property(caller.bucket.name(), |bucket| {
         let level = caller.level.unwrap_or_else(|| layout.regions().level(bucket));
         // A quorum of a region is at least that of the smallest.
-        let by_region = layout.regions().copies.get(&bucket.id).filter(|_| level.scope().is_regional());
+        let by_region = layout.regions().copies.get(&bucket.id).filter(|_| level.is_regional());
         let replicas = by_region.and_then(|copies| copies.iter().map(|(_, count)| count).min());
         let replicas = replicas.unwrap_or(bucket.replicas);
-        level.base().needed(Access::Write, replicas).unwrap_or(0).min(majority(replicas))
+        level.needed(Access::Write, replicas).unwrap_or(0).min(majority(replicas))
     });
     Ok(Reply::count(copies.unwrap_or(0).saturating_sub(1)))
 }

@@ -55,7 +55,7 @@ pub enum CallError {
 impl From<Error> for CallError {
     fn from(error: Error) -> Self {
         match &error {
-            Error::Request(failed, _) => Self::Failed(failed.error.clone()),
+            Error::Request(failed) => Self::Failed(failed.error.clone()),
             Error::Contended | Error::Inapplicable(Inapplicable::WrongType) => Self::Conflict(error.to_string()),
             _ if error == SIBLINGS => Self::Siblings,
             Error::Inapplicable(Inapplicable::LockLost) => Self::Fenced,
@@ -185,7 +185,7 @@ async fn check_siblings(bucket: &Bucket, key: &Bytes, siblings: usize) -> Result
 }
 
 async fn update(bucket: &Bucket, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
-    let (since, bucket) = (Instant::now(), &bucket.clone().level(Level::Linearizable));
+    let (since, bucket) = (Instant::now(), &bucket.clone().at_level(Level::Linearizable));
     while since.elapsed() < bucket.stretched(RETRY_TIMEOUT) {
         let begun = Instant::now();
         let (answer, token, mut cell) = run_remotely(bucket, key, now_ms(bucket), |cell| step(cell, args)).await?;

@@ -11,9 +11,9 @@ pub(crate) mod redirect;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use quorate_client::{NodeId, ScopedLevel};
+use quorate_client::{Level, NodeId};
 use quorate_ring::{PartitionId, SLOTS, slot_of};
-use quorate_rpc::kv::{Local, ScopedDoors};
+use quorate_rpc::kv::{Doors, Local};
 
 use self::redirect::CUT_OFF;
 use super::session::Session;
@@ -30,17 +30,16 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     /// Returns `None` if the node has no listener with this level: routing must not change a client's level.
-    pub(crate) fn new(node: NodeId, listeners: &ScopedDoors, listener_level: Option<ScopedLevel>) -> Option<Self> {
+    pub(crate) fn new(node: NodeId, listeners: &Doors, listener_level: Option<Level>) -> Option<Self> {
         let (_, address) = listeners.redis.iter().find(|(level, _)| *level == listener_level)?;
         let (host, port) = address.rsplit_once(':')?;
         Some(Self { node, host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()? })
     }
 }
 
-async fn addresses(gateway: &Gateway) -> Vec<(NodeId, ScopedDoors)> {
+async fn addresses(gateway: &Gateway) -> Vec<(NodeId, Doors)> {
     gateway.client.refresh().await;
-    let ask =
-        |node| async move { Some((node, with_timeout(&gateway.client, gateway.client.scoped_doors_of(node)).await?)) };
+    let ask = |node| async move { Some((node, with_timeout(&gateway.client, gateway.client.doors_of(node)).await?)) };
     let asked: Vec<_> =
         gateway.client.nodes().into_iter().filter(|node| gateway.node.reaches(*node)).map(ask).collect();
     let addresses: Vec<_> = join_all(asked).await.into_iter().flatten().collect();

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{Body, Bucket, Cas, Change, Context, Expect, Fate, Reason, ScopedLevel, Write};
+use quorate_client::{Body, Bucket, Cas, Change, Context, Expect, Fate, Level, Reason, Write};
 
 use super::session::Session;
 use crate::failure::Kind::Conflict;
@@ -142,7 +142,7 @@ impl<'a> Options<'a> {
             };
             match option(name).as_str() {
                 name if !allowed.contains(&name) => return Err(SYNTAX),
-                "level" => level = Some(parsed::<ScopedLevel>(&option(value))?),
+                "level" => level = Some(parsed::<Level>(&option(value))?),
                 "context" => options.context = Some(parsed(&String::from_utf8_lossy(value))?),
                 "ex" if options.ttl.is_none() => options.ttl = Some(Duration::from_secs(count()?)),
                 "px" if options.ttl.is_none() => options.ttl = Some(Duration::from_millis(count()?)),
@@ -155,7 +155,7 @@ impl<'a> Options<'a> {
         if options.context.is_some() && session.level.is_none() && !session.transaction.is_watching() {
             options.bucket = session.caller.client.bucket(session.caller.bucket.name());
         }
-        options.bucket = level.into_iter().fold(options.bucket, Bucket::at);
+        options.bucket = level.into_iter().fold(options.bucket, Bucket::at_level);
         options.bucket = options.token.iter().fold(options.bucket, SessionToken::enter);
         Ok(options)
     }

@@ -144,7 +144,7 @@ async fn delete_key(caller: Arc<Caller>, key: Result<Bytes, ClientError>) -> Ans
     if !caller.takes_blind_writes() {
         return caller.run_one(OnKeys { step: del, method: Method::Merge, shape: Shape::One }, &[key]).await.answer;
     }
-    caller.bucket.delete(&key).level(Level::Linearizable).await?;
+    caller.bucket.delete(&key).at_level(Level::Linearizable).await?;
     caller.gateway.recent.note(&key);
     Ok(OK)
 }

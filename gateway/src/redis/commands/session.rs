@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_client::{Level, ScopedLevel};
+use quorate_client::Level;
 use quorate_protocol::admission::users::Principal;
 use quorate_rpc::login::{Login, LoginRefusal};
 use quorate_server::ConnectionSlot;
@@ -29,8 +29,8 @@ pub(crate) struct Session {
     /// The index of the session's bucket in `redis.buckets`.
     pub(crate) db: usize,
     /// The level that the connection or its listener names.
-    pub(crate) level: Option<ScopedLevel>,
-    pub(crate) listener_level: Option<ScopedLevel>,
+    pub(crate) level: Option<Level>,
+    pub(crate) listener_level: Option<Level>,
     pub(crate) transaction: Transaction,
     pub(crate) is_resp3: bool,
     /// Whether the session has ended, so that the connection reads no more commands.
@@ -47,7 +47,7 @@ pub(crate) struct Session {
 impl Session {
     pub(crate) fn new(
         gateway: &Arc<Gateway>,
-        level: Option<ScopedLevel>,
+        level: Option<Level>,
         slot: Arc<ConnectionSlot>,
         shown: Principal,
     ) -> Self {
@@ -77,8 +77,8 @@ impl Session {
     }
 
     /// The level of the next command; that of the bucket if absent.
-    fn level_in_force(&self) -> Option<ScopedLevel> {
-        let named = self.transaction.is_watching().then_some(Level::Linearizable.into()).or(self.level);
+    fn level_in_force(&self) -> Option<Level> {
+        let named = self.transaction.is_watching().then_some(Level::Linearizable).or(self.level);
         named.or_else(|| self.caller.gateway.default_level(self.db))
     }
 

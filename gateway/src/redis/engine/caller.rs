@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use quorate_client::{Bucket, Client, Commit, Level, Reason, ScopedLevel, Sibling};
+use quorate_client::{Bucket, Client, Commit, Level, Reason, Sibling};
 use quorate_protocol::admission::users::{Principal, Right};
 use quorate_server::{Auditor, ConnectionSlot, LocalNode};
 
@@ -19,7 +19,7 @@ use crate::redis::resp::{Error, SIBLINGS};
 pub(crate) struct Caller {
     pub(crate) gateway: Arc<Gateway>,
     /// The level in force; that of the bucket if absent.
-    pub(crate) level: Option<ScopedLevel>,
+    pub(crate) level: Option<Level>,
     /// The client behind `bucket`. Each login has its own.
     pub(crate) client: Client,
     /// The [queue](super::queue) that holds the caller's unanswered transactions, if there are any.
@@ -37,17 +37,17 @@ impl Caller {
         gateway: &Arc<Gateway>,
         client: Client,
         (principal, db): (&Principal, usize),
-        level: Option<ScopedLevel>,
+        level: Option<Level>,
         slot: Arc<ConnectionSlot>,
     ) -> Arc<Self> {
-        let bucket = level.into_iter().fold(client.bucket(gateway.bucket_name(db)), Bucket::at);
+        let bucket = level.into_iter().fold(client.bucket(gateway.bucket_name(db)), Bucket::at_level);
         let (gateway, principal) = (Arc::clone(gateway), principal.clone());
         Arc::new(Self { gateway, level, client, queue: Mutex::default(), db, principal, bucket, slot })
     }
 
     /// Returns a caller for the same user, with the given client and database, at `quorum`.
     pub(crate) fn at_quorum(&self, client: Client, db: usize) -> Arc<Self> {
-        Self::new(&self.gateway, client, (&self.principal, db), Some(Level::Quorum.into()), Arc::clone(&self.slot))
+        Self::new(&self.gateway, client, (&self.principal, db), Some(Level::Quorum), Arc::clone(&self.slot))
     }
 
     /// Checks that the caller has a right over the keys with a prefix.
@@ -77,11 +77,11 @@ impl Caller {
     }
 
     pub(crate) fn base_level(&self) -> Option<Level> {
-        self.level.map(ScopedLevel::base).or_else(|| self.gateway.property(self.bucket.name(), |it| it.level))
+        self.level.map(Level::base).or_else(|| self.gateway.property(self.bucket.name(), |it| it.level))
     }
 
-    /// The level in force, with its scope.
-    pub(crate) fn scoped_level(&self) -> Option<ScopedLevel> {
+    /// The level in force.
+    pub(crate) fn scoped_level(&self) -> Option<Level> {
         let Gateway { node, .. } = &*self.gateway;
         self.level.or_else(|| self.gateway.property(self.bucket.name(), |rules| node.layout().regions().level(rules)))
     }
@@ -142,13 +142,17 @@ impl Caller {
         // A scan at `linearizable` reads each key by itself. One at `quorum` does so only for keys that are undecided,
         // or on which the replicas disagree, and finds the same keys.
         if key.is_none() && self.is_linearizable() && self.gateway.version().marks_undecided() {
-            return Cow::Owned(self.bucket.clone().level(Level::Quorum));
+            return Cow::Owned(self.bucket.clone().at_level(Level::Quorum));
         }
         let is_raised = self.level.is_none_or(|level| level == Level::Quorum)
             && self.gateway.recent.has(key)
             && !self.gateway.version().marks_undecided()
             && self.base_level() == Some(Level::Quorum);
-        if is_raised { Cow::Owned(self.bucket.clone().level(Level::Linearizable)) } else { Cow::Borrowed(&self.bucket) }
+        if is_raised {
+            Cow::Owned(self.bucket.clone().at_level(Level::Linearizable))
+        } else {
+            Cow::Borrowed(&self.bucket)
+        }
     }
 }
 

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use foldhash::fast::FixedState;
 use parking_lot::{Mutex, MutexGuard};
-use quorate_client::{Body, Bucket, ClientId, ScopedLevel};
+use quorate_client::{Body, Bucket, ClientId, Level};
 use quorate_protocol::admission::quota::Quota;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
@@ -59,7 +59,7 @@ pub(crate) struct QueueKey {
     db: usize,
     key: Bytes,
     login: ClientId,
-    level: Option<ScopedLevel>,
+    level: Option<Level>,
     /// The sign of the amount, if the command is an addition.
     sign: Option<Ordering>,
 }

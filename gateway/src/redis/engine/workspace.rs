@@ -323,7 +323,7 @@ async fn read(caller: &Caller, name: &Name, locally: bool) -> Result<Copy, Error
     if locally && let Some(copy) = read_locally(caller, name).await {
         return Ok(copy);
     }
-    let query = || caller.bucket_in(name.0).query(&name.1, Vec::new()).level(Level::Linearizable);
+    let query = || caller.bucket_in(name.0).query(&name.1, Vec::new()).at_level(Level::Linearizable);
     let Answered { read, .. } = Box::pin(caller.gateway.after_holders(query)).await?;
     let mut copy = checked_copy(caller, name, read.token(), read.siblings())?;
     copy.cell.is_hidden = read.is_hidden();

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
-use quorate_client::{Error as ClientError, Inapplicable, Reason, Scope, TransactionError, TransactionId, Verb};
+use quorate_client::{Error as ClientError, Inapplicable, Reason, TransactionError, TransactionId, Verb};
 use quorate_protocol::api::failure::ReplicaStatus;
 use quorate_protocol::replica::Refusal::DiskFull;
 
@@ -31,8 +31,8 @@ pub(crate) enum Error {
     Killed,
     /// One key of several has failed, and others may have been written.
     Partial(Box<Self>),
-    /// A request has failed. The scope is that of the connection's level.
-    Request(Arc<Failed>, Scope),
+    /// A request has failed.
+    Request(Arc<Failed>),
 }
 
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl Error {
             Self::Contended => Kind::Conflict,
             Self::Stopped(cause) => cause.kind(),
             Self::Partial(_) => Kind::Unknown,
-            Self::Request(failed, _) => Kind::of(&failed.error),
+            Self::Request(failed) => Kind::of(&failed.error),
         }
     }
 
@@ -111,13 +111,13 @@ impl Error {
     /// Makes the error of a transaction name the operation id, which `QUORATE SETTLE` takes beside a written key.
     pub(crate) fn naming_operation(self) -> Self {
         match self {
-            Self::Request(failed, _) => failed.error.clone().into(),
+            Self::Request(failed) => failed.error.clone().into(),
             other => other,
         }
     }
 
     fn not_applied(&self) -> Option<&ClientError> {
-        if let Self::Request(failed, _) = self { (!self.is_unknown()).then_some(&failed.error) } else { None }
+        if let Self::Request(failed) = self { (!self.is_unknown()).then_some(&failed.error) } else { None }
     }
 
     /// Returns the first word of most errors of this error's kind.
@@ -156,9 +156,9 @@ impl fmt::Display for Error {
             Self::Stopped(cause) => return cause.fmt(f),
             Self::Killed => "Script killed by user with SCRIPT KILL; not applied",
             Self::Partial(cause) => &format!("some keys may have been written; one failed: {cause}"),
-            Self::Request(failed, scope) => {
+            Self::Request(failed) => {
                 let id = failed.transaction.map(|id| format!("{id} ")).or(failed.error.op().map(|op| format!("{op} ")));
-                &(id.filter(|_| self.is_unknown()).unwrap_or_default() + &scope.named_in(&failed.error))
+                &(id.filter(|_| self.is_unknown()).unwrap_or_default() + &failed.error.to_string())
             }
         };
         write!(f, "{} {}", self.class(), sentence.replace(['\r', '\n'], " "))
@@ -191,9 +191,7 @@ impl From<ClientError> for Error {
 impl From<TransactionError> for Error {
     fn from(error: TransactionError) -> Self {
         match error {
-            TransactionError::Failed { error, id } => {
-                Self::Request(Arc::new(Failed { error, transaction: id }), Scope::Cluster)
-            }
+            TransactionError::Failed { error, id } => Self::Request(Arc::new(Failed { error, transaction: id })),
             TransactionError::Inapplicable { why, .. } => why.into(),
             _ => Self::Contended,
         }

@@ -70,7 +70,7 @@ async fn list_without(
             keys_max: KEYS_MAX,
             bytes_max: None,
         };
-        let plan = plan(node, &request, Level::Quorum.into(), node.now().after(node.agree_within()))?;
+        let plan = plan(node, &request, Level::Quorum, node.now().after(node.agree_within()))?;
         let plan = ScanPlan { listing_skips: Some(Arc::clone(skipped)), ..plan };
         let page = attempt(node, &request, plan, &|bytes| reserve(node, bytes)).await;
         let page = page.map_err(|failure| if has_moved(&failure) { Refusal::Stranger.into() } else { failure })?;

@@ -40,7 +40,7 @@ use quorate_protocol::api::range::Order;
 use quorate_protocol::machine::Timer;
 use quorate_protocol::quorum::size::ReadQuorum;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{Defect, InvalidLevel, Level, Options, ScopedLevel, Siblings, Tick};
+use quorate_protocol::{Defect, InvalidLevel, Level, Options, Siblings, Tick};
 use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch};
 
 use super::held::{Fill, HeldKey, HeldPage, Limit};
@@ -73,7 +73,7 @@ pub struct ScanPlan {
     /// This node.
     pub me: NodeId,
     /// The level at which each key is read.
-    pub level: ScopedLevel,
+    pub level: Level,
     /// Whether the scan finishes undecided keys, and so finds every linearizable write that was acknowledged.
     pub finishes: bool,
     /// The keys that the scan leaves out, if the scan is for a listing.

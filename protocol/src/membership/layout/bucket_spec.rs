@@ -1,12 +1,55 @@
 //! Bucket specifications: a bucket as an operator describes it, with its properties and its settings in the layout's
 //! [`Regions`].
 
-use quorate_ring::Copies;
+use quorate_ring::{Copies, Region};
 use serde::{Deserialize, Serialize};
 
 use super::{Layout, LayoutChange, RegionChange, Regions};
+use crate::api::staleness::StalenessBound;
 use crate::replica::record::WriteMode;
-use crate::{BucketId, BucketName, BucketProperties, Scope, ScopedLevel};
+use crate::{BucketId, BucketName, BucketProperties, Level};
+
+/// The stored form of what a bucket's default level adds to its [base](Level::base). Layouts and backups keep the base
+/// in the bucket's properties, and the scope beside them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Scope {
+    /// The level is its base.
+    #[default]
+    Cluster,
+    /// The level is `local_quorum`.
+    Local,
+    /// The level is `local_quorum@REGION`.
+    Region(Region),
+    /// The level is `each_quorum`.
+    Each,
+    /// The level is `within:T`.
+    Within(StalenessBound),
+}
+
+impl Scope {
+    /// Returns the scope of a level.
+    #[must_use]
+    pub fn of(level: Level) -> Self {
+        match level {
+            Level::LocalQuorum => Self::Local,
+            Level::LocalQuorumIn(region) => Self::Region(region),
+            Level::EachQuorum => Self::Each,
+            Level::Within(bound) => Self::Within(bound),
+            _ => Self::Cluster,
+        }
+    }
+
+    /// Returns the level that has this scope and this base.
+    pub(super) fn level(self, base: Level) -> Level {
+        base.refined(match self {
+            Self::Cluster => Level::Quorum,
+            Self::Local => Level::LocalQuorum,
+            Self::Region(region) => Level::LocalQuorumIn(region),
+            Self::Each => Level::EachQuorum,
+            Self::Within(bound) => Level::Within(bound),
+        })
+    }
+}
 
 /// All settings of a bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -31,8 +74,13 @@ impl BucketSpec {
 
     /// Returns the bucket's default level.
     #[must_use]
-    pub fn level(&self) -> ScopedLevel {
-        ScopedLevel::new(self.properties.level, self.scope)
+    pub fn level(&self) -> Level {
+        self.scope.level(self.properties.level)
+    }
+
+    /// Sets the bucket's default level.
+    pub fn set_level(&mut self, level: Level) {
+        (self.properties.level, self.scope) = (level.base(), Scope::of(level));
     }
 
     /// Returns the options of `quorate bucket` that create a bucket with these settings.
@@ -61,19 +109,19 @@ impl Regions {
     #[must_use]
     pub fn for_client_of(&self, version: crate::ProtocolVersion) -> Self {
         let mut regions = self.clone();
-        regions.scopes.retain(|_, scope| scope.since() <= version);
+        regions.scopes.retain(|_, scope| scope.level(Level::Quorum).since() <= version);
         regions
     }
 
     /// Returns all settings of a bucket.
     pub fn spec(&self, bucket: &BucketProperties) -> BucketSpec {
-        let (copies, scope) = (self.copies.get(&bucket.id).cloned(), self.level(bucket).scope());
+        let (copies, scope) = (self.copies.get(&bucket.id).cloned(), Scope::of(self.level(bucket)));
         BucketSpec { properties: bucket.clone(), copies, scope }
     }
 
     /// Replaces the copies and the scope of a bucket.
     pub fn set(&mut self, bucket: &BucketSpec) {
-        let (id, scope) = (bucket.properties.name.id(), bucket.level().scope());
+        let (id, scope) = (bucket.properties.name.id(), Scope::of(bucket.level()));
         self.copies.remove(&id);
         self.copies.extend(bucket.copies.clone().map(|copies| (id, copies)));
         self.scopes.remove(&id);

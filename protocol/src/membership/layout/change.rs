@@ -89,7 +89,7 @@ impl LayoutChange {
             Self::Feed(_) => ProtocolVersion::V20,
             Self::HealAfter(_) => ProtocolVersion::V21,
             Self::WantCopies { .. } => ProtocolVersion::V22,
-            Self::Region(RegionChange::Place { bucket, .. }) => bucket.scope.since().max(ProtocolVersion::V19),
+            Self::Region(RegionChange::Place { bucket, .. }) => bucket.level().since().max(ProtocolVersion::V19),
             Self::Finalize(_) | Self::Rebuild(_) | Self::Clear(_) | Self::MoveRate(_) | Self::Region(_) => {
                 ProtocolVersion::V19
             }

@@ -289,7 +289,7 @@ impl Layout {
             return Some(Obstacle::Paused);
         }
         let are_up = |one, other| !down.contains(&one) && !down.contains(&other);
-        if !self.is_served(Group::OF_LAYOUT, Level::Linearizable.into(), are_up) {
+        if !self.is_served(Group::OF_LAYOUT, Level::Linearizable, are_up) {
             return Some(Obstacle::NoMajority);
         }
         drained.zone_lost_with(node, down).map(Obstacle::Zone).or_else(|| drained.lack_of_room(down, views))

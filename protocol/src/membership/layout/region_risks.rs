@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{Group, Layout};
 use crate::quorum::tally::Needed;
-use crate::{Access, BucketName, BucketProperties, Level, Scope, ScopedLevel};
+use crate::{Access, BucketName, BucketProperties, Level};
 
 /// The operations that clients in the other regions cannot do while one region is down or cut off.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -16,7 +16,7 @@ pub struct Outage {
     /// The region that is down or cut off.
     pub region: Region,
     /// The levels that fail for some keys of a bucket. A bucket at which none fails is left out.
-    pub stops: BTreeMap<BucketName, Vec<ScopedLevel>>,
+    pub stops: BTreeMap<BucketName, Vec<Level>>,
     /// Whether members, buckets and users cannot change.
     pub stops_layout_changes: bool,
 }
@@ -49,16 +49,15 @@ impl Layout {
                 Needed::at(level, Access::Write, homes).is_ok_and(|needed| !needed.is_met(homes, is_up))
             })
         };
-        let local = self.regions.names().into_iter().filter(|other| *other != region).map(Scope::Region);
-        let mut levels = vec![Level::One.into()];
-        levels.extend(local.chain([Scope::Cluster, Scope::Each]).map(|scope| ScopedLevel::new(Level::Quorum, scope)));
-        levels.extend([Level::All, Level::Linearizable].map(ScopedLevel::from));
+        let local = self.regions.names().into_iter().filter(|other| *other != region).map(Level::LocalQuorumIn);
+        let mut levels = vec![Level::One];
+        levels.extend(local.chain([Level::Quorum, Level::EachQuorum, Level::All, Level::Linearizable]));
         let stopped = |bucket: &BucketProperties| {
-            let stops = |level: &ScopedLevel| self.partitions().iter().any(|it| fails(self.group(bucket, it), *level));
+            let stops = |level: &Level| self.partitions().iter().any(|it| fails(self.group(bucket, it), *level));
             (bucket.name.clone(), Vec::from_iter(levels.iter().copied().filter(stops)))
         };
         let stops = self.buckets.values().map(stopped).filter(|(_, levels)| !levels.is_empty()).collect();
-        Outage { region, stops, stops_layout_changes: fails(Group::OF_LAYOUT, Level::Linearizable.into()) }
+        Outage { region, stops, stops_layout_changes: fails(Group::OF_LAYOUT, Level::Linearizable) }
     }
 
     /// Returns warnings about the fragile parts of the layout's use of regions.
@@ -68,14 +67,14 @@ impl Layout {
         let mut warnings = Vec::new();
         warnings.extend((regions > 0 && !without.is_empty()).then_some(RegionWarning::NoRegion(without)));
         for bucket in self.buckets.values() {
-            let (name, scope) = (|| bucket.name.clone(), self.regions.level(bucket).scope());
+            let (name, level) = (|| bucket.name.clone(), self.regions.level(bucket));
             let Some(copies) = self.regions.copies.get(&bucket.id) else {
-                warnings.extend((regions > 1 || scope.is_regional()).then(|| RegionWarning::NotByRegion(name())));
+                warnings.extend((regions > 1 || level.is_regional()).then(|| RegionWarning::NotByRegion(name())));
                 continue;
             };
             let few = Vec::from_iter(copies.iter().filter(|(_, count)| *count < 3).map(|(region, _)| region));
             warnings.extend((!few.is_empty()).then(|| RegionWarning::FewCopies(name(), few)));
-            let empty = scope.region().filter(|region| copies.of(*region) == 0);
+            let empty = level.region().filter(|region| copies.of(*region) == 0);
             warnings.extend(empty.map(|region| RegionWarning::NoCopy(name(), region)));
         }
         warnings

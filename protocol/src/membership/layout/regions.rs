@@ -10,11 +10,12 @@ use quorate_ring::{Copies, NodeId, PlacementError, PlacementTable, REPLICAS_MAX,
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::Scope;
 use super::{
     BucketRefusal, BucketSpec, Buckets, Group, Layout, LayoutChange, LayoutRefusal, MemberChange, MemberRefusal,
     Membership, Site, digest, possible,
 };
-use crate::{BucketId, BucketName, BucketProperties, Scope, ScopedLevel};
+use crate::{BucketId, BucketName, BucketProperties, Level};
 
 /// The settings that place keys by region.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -39,16 +40,16 @@ impl Regions {
     }
 
     /// The default level of a bucket, as it was set.
-    pub fn level(&self, bucket: &BucketProperties) -> ScopedLevel {
-        ScopedLevel::new(bucket.level, self.scopes.get(&bucket.id).copied().unwrap_or_default())
+    pub fn level(&self, bucket: &BucketProperties) -> Level {
+        self.scopes.get(&bucket.id).map_or(bucket.level, |scope| scope.level(bucket.level))
     }
 
     /// Returns the default level of a bucket for a client. For a client without a region, `local_quorum` becomes
     /// `each_quorum`, which satisfies `local_quorum` in every region.
-    pub fn level_for(&self, bucket: &BucketProperties, client: impl FnOnce() -> Option<Region>) -> ScopedLevel {
-        match self.level(bucket).scope() {
-            Scope::Local => ScopedLevel::new(bucket.level, client().map_or(Scope::Each, Scope::Region)),
-            scope => ScopedLevel::new(bucket.level, scope),
+    pub fn level_for(&self, bucket: &BucketProperties, client: impl FnOnce() -> Option<Region>) -> Level {
+        match self.level(bucket) {
+            Level::LocalQuorum => client().map_or(Level::EachQuorum, Level::LocalQuorumIn),
+            level => level,
         }
     }
 
@@ -262,7 +263,7 @@ impl Layout {
         // Each step begins at this ring epoch, so that all of them together make one layout.
         let (mut next, step) = (self.clone(), |next: Self| Self { epoch: self.epoch, ..next });
         match change {
-            RegionChange::Place { bucket, .. } if bucket.scope.since() > self.version => {
+            RegionChange::Place { bucket, .. } if bucket.level().since() > self.version => {
                 return Err(LayoutRefusal::NoFeeds);
             }
             RegionChange::Place { bucket, is_new } => next = step(next.with_spec(bucket, *is_new)?),

@@ -12,7 +12,7 @@ use quorate_ring::NodeId;
 use super::{Group, Layout, Placed};
 use crate::quorum::level::majority;
 use crate::quorum::tally::Needed;
-use crate::{Access, Level, ScopedLevel};
+use crate::{Access, Level};
 
 /// The safety of all keys, as one node sees the cluster. `Display` gives the verdict and the figures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Layout {
 
     /// Whether some replica can coordinate reads and writes of a group's keys at a level. `reaches(one, other)` says
     /// that both nodes serve, and that the first gets answers from the second.
-    pub fn is_served(&self, group: Group, level: ScopedLevel, reaches: impl Fn(NodeId, NodeId) -> bool) -> bool {
+    pub fn is_served(&self, group: Group, level: Level, reaches: impl Fn(NodeId, NodeId) -> bool) -> bool {
         let Some(Placed { homes, leaving, refilling, .. }) = self.get(group) else { return false };
         let coordinates = |coordinator| {
             let answers = |node| reaches(coordinator, node) && !self.is_given_up(node) && !refilling.contains(&node);
@@ -71,7 +71,7 @@ impl Layout {
             if placed.homes.iter().all(|from| copies(from) < self.replicas(group).into()) {
                 under_replicated.insert(group.partition);
             }
-            let is_served = self.is_served(group, Level::Quorum.into(), reaches);
+            let is_served = self.is_served(group, Level::Quorum, reaches);
             if !is_served {
                 unavailable.insert(group.partition);
             }
@@ -275,7 +275,7 @@ mod tests {
         let added = (1..=5).map(NodeId).find(|node| !homes.contains(*node)).expect("two nodes are no replicas");
         let to = PreferenceList::new(vec![first, second, added]).expect("distinct");
         let moved = resting.after(|next| next.begin(FIRST, &to) && next.finish(FIRST)).expect("the group rests");
-        let served = |level: Level| moved.is_served(FIRST, level.into(), |one, other| ![one, other].contains(&former));
+        let served = |level: Level| moved.is_served(FIRST, level, |one, other| ![one, other].contains(&former));
         assert_eq!([Level::One, Level::Quorum, Level::All].map(served), [true, true, false]);
     }
 }

@@ -50,7 +50,7 @@ impl Teller {
         let read = ReadRequest {
             bucket: BUCKET,
             key: key.name(),
-            level: Some(level.into()),
+            level: Some(level),
             seen: None,
             micros_left,
             shows_newest: false,

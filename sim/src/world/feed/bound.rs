@@ -9,7 +9,7 @@ use quorate_anti_entropy::tombstones::Purged;
 use quorate_node::service;
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::paxos::Token;
-use quorate_protocol::{BucketId, Context, Level, ScopedLevel, Tick};
+use quorate_protocol::{BucketId, Context, Level, Tick};
 use quorate_ring::NodeId;
 
 use super::{DEADLINE_MICROS, World, open};
@@ -81,11 +81,11 @@ impl Ledger {
 }
 
 pub(super) fn read(world: &mut World, ledger: &Rc<RefCell<Ledger>>, at: NodeId, key: Key, level: &str) {
-    let (level, ledger, begun) = (level.parse::<ScopedLevel>().expect("a level"), Rc::clone(ledger), world.now);
+    let (level, ledger, begun) = (level.parse::<Level>().expect("a level"), Rc::clone(ledger), world.now);
     let Request::Read(request) = Request::read(key, level, None, DEADLINE_MICROS) else { unreachable!("it is a read") };
     world.spawn(at, async move |node| {
         let Ok(reply) = service::read(node, request).await else { return };
-        let (how, bound) = reply.staleness.zip(level.scope().bound()).expect("the level has a bound");
+        let (how, bound) = reply.staleness.zip(level.bound()).expect("the level has a bound");
         let behind = if let Staleness::Local { behind_micros } = how { behind_micros.min(bound.micros()) } else { 0 };
         let as_of = Tick(begun.0.saturating_sub(behind));
         ledger.borrow_mut().reads.push(Read { key, found: open(key, &reply.context), as_of, how: Some((at, how)) });

@@ -47,7 +47,7 @@ impl Session {
         let (gateway, layout) = (&self.caller.gateway, self.caller.gateway.node.layout());
         let placed = gateway.property(self.caller.bucket.name(), |rules| {
             let level = match self.listener_level.or_else(|| gateway.default_level(self.db)) {
-                Some(level) => gateway.client.default_bucket().at(level).scoped(level.base()),
+                Some(level) => gateway.client.default_bucket().at_level(level).scoped(level.base()),
                 None => layout.regions().level_for(rules, || gateway.node.region()),
             };
             Some((level, &layout.get(layout.group(rules, partition))?.homes))

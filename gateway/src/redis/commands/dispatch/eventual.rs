@@ -4,7 +4,7 @@
 //! extends this rule to `local_quorum`, to strings, and to the removal of an expired collection before a write.
 
 use bytes::Bytes;
-use quorate_client::{Command, Inapplicable, Level, Read, Reason, Scope};
+use quorate_client::{Command, Inapplicable, Level, Read, Reason};
 use quorate_protocol::replica::record::WriteMode;
 
 use crate::redis::engine::{Caller, Edit, Step};
@@ -25,14 +25,13 @@ impl Caller {
         let layout = self.gateway.node.layout();
         let rules = layout.buckets().values().find(|rules| rules.name.as_str() == self.bucket.name())?;
         let level = self.level.unwrap_or_else(|| layout.regions().level(rules));
-        let is_local = level.scope() == Scope::Local || level.scope().region().is_some();
-        let is_eventual = !level.base().is_strict() || (is_local && self.has_eventual_deletes());
+        let is_eventual = !level.is_strict() || (level.is_local() && self.has_eventual_deletes());
         (is_eventual && rules.blind_writes && rules.write_mode == WriteMode::Mixed).then_some(level.base())
     }
 
     async fn read_outline(&self, key: &Bytes, level: Level) -> Result<Read, Error> {
         let query = self.bucket.query(key, Vec::new());
-        Ok(if level == Level::Any { query.level(Level::One) } else { query }.await?.read)
+        Ok(if level == Level::Any { query.at_level(Level::One) } else { query }.await?.read)
     }
 
     /// Runs a delete or a change of expiry without consensus, see [`Method::Merge`](super::one_key::Method::Merge).

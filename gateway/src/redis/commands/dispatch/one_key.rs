@@ -127,7 +127,6 @@ impl Caller {
         let answer = loop {
             match self.run(command, &args[0], &args[1..], &mut rest).await {
                 Err(error) if self.gateway.waits_for_holder(&error, &mut held_since) => {}
-                Err(Error::Request(it, _)) => break Err(Error::Request(it, self.bucket.scoped(Level::Quorum).scope())),
                 answer => break answer,
             }
         };
@@ -200,7 +199,7 @@ impl Caller {
             let mut trial = Cell::new(Body::Tombstone, self.gateway.node.now_ms());
             step(&mut trial, args).ok().and(trial.native)
         };
-        let run_natively = async |edit| self.send(&self.bucket.clone().level(Level::Linearizable), key, edit).await;
+        let run_natively = async |edit| self.send(&self.bucket.clone().at_level(Level::Linearizable), key, edit).await;
         let transact = |has_fallback| {
             let (name, args) = ((self.db, key.clone()), args.to_vec());
             Box::pin(self.transact(JobKind::Update { has_fallback }, vec![(name.clone(), true)], move |space| {

@@ -206,7 +206,7 @@ impl Caller {
         batch[0].is_next = true;
         let (is_linearizable, folds) = (self.is_linearizable(), !self.has_quota());
         let transactions = folds
-            && (is_linearizable || self.scoped_level() == Some(Level::Quorum.into()))
+            && (is_linearizable || self.scoped_level() == Some(Level::Quorum))
             && self.takes_blind_writes()
             && self.gateway.version().has_large_transactions();
         let sharing = Sharing { folds, transactions, is_linearizable, now_ms: self.gateway.node.now_ms(), window };

@@ -61,7 +61,7 @@ impl Draft {
             Some(copy) => copy,
             none => {
                 let bucket = gateway.property(gateway.bucket_name(*db), |rules| rules.id).ok_or(Error::Contended)?;
-                let level = Some(Level::Linearizable.into());
+                let level = Some(Level::Linearizable);
                 let read = gateway.node.draft(ReadRequest {
                     bucket,
                     key: key.clone(),

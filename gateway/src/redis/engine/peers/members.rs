@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_client::NodeId;
-use quorate_rpc::kv::{Local, ScopedDoors};
+use quorate_rpc::kv::{Doors, Local};
 use tokio::time::sleep;
 
 use crate::cached::with_timeout;
@@ -20,7 +20,7 @@ const POLL_EVERY: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub(crate) struct Members {
     /// The addresses at which each member listened when it was last reached.
-    pub(crate) addresses: Mutex<BTreeMap<NodeId, ScopedDoors>>,
+    pub(crate) addresses: Mutex<BTreeMap<NodeId, Doors>>,
     /// The last result of [`Gateway::is_cut_off`], so that not every command computes it.
     pub(crate) was_cut_off: AtomicBool,
 }
@@ -49,7 +49,7 @@ impl Gateway {
             if !others.is_empty() {
                 // A temporary client: its connections close with it, and free their connection slots.
                 let client = &Clients::new(&self.node).of(&self.node.principal());
-                let ask = |node| async move { Some((node, with_timeout(client, client.scoped_doors_of(node)).await?)) };
+                let ask = |node| async move { Some((node, with_timeout(client, client.doors_of(node)).await?)) };
                 for (node, addresses) in join_all(others.into_iter().map(ask)).await.into_iter().flatten() {
                     self.members.addresses.lock().insert(node, addresses);
                     answered.push(node);

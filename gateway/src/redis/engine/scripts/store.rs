@@ -17,9 +17,9 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use quorate_client::{Bucket, BucketProperties, Cas, Expect, Level};
 use quorate_lua::Script;
+use quorate_protocol::BucketName;
 use quorate_protocol::membership::layout::BucketSpec;
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{BucketName, Scope};
 use tokio::time::sleep;
 
 use super::Known;
@@ -88,7 +88,7 @@ pub(crate) async fn clear(gateway: &Gateway) -> Result<(), Error> {
     let _earlier_writes_have_ended = gateway.scripts.writers.acquire_many(WRITERS).await;
     let Some(bucket) = &existing(gateway) else { return Ok(()) };
     let delete = |key| async move { bucket.delete(key).await.map(drop) };
-    Ok(bucket.keys().level(Level::Quorum).stream().try_for_each_concurrent(AT_ONCE_MAX, delete).await?)
+    Ok(bucket.keys().at_level(Level::Quorum).stream().try_for_each_concurrent(AT_ONCE_MAX, delete).await?)
 }
 
 fn key(sha: &str, way: impl std::fmt::Display) -> String {
@@ -96,7 +96,7 @@ fn key(sha: &str, way: impl std::fmt::Display) -> String {
 }
 
 fn existing(gateway: &Gateway) -> Option<Bucket> {
-    gateway.property(BUCKET, |_| gateway.client.bucket(BUCKET).level(Level::Linearizable))
+    gateway.property(BUCKET, |_| gateway.client.bucket(BUCKET).at_level(Level::Linearizable))
 }
 
 /// Returns the script bucket, and creates it if needed. The bucket has the replicas of database 0, in the same regions.
@@ -104,8 +104,8 @@ async fn created(gateway: &Gateway) -> Result<Bucket, Error> {
     let name: BucketName = BUCKET.parse().expect("it is a name");
     let settings = |first: BucketSpec| {
         let properties = BucketProperties::new(name.clone(), first.properties.replicas, WriteMode::Mixed);
-        BucketSpec { properties, copies: first.copies, scope: Scope::Cluster }
+        BucketSpec { properties, copies: first.copies, scope: Default::default() }
     };
     gateway.create_bucket(&gateway.node, &name, settings).await?;
-    Ok(gateway.client.bucket(BUCKET).level(Level::Linearizable))
+    Ok(gateway.client.bucket(BUCKET).at_level(Level::Linearizable))
 }

@@ -176,7 +176,7 @@ impl Workspace {
 
 /// Checks that a key still has the token.
 async fn check(caller: &Caller, name: &Name, token: Token) -> Result<(), Error> {
-    let level = Some(Level::Linearizable.into());
+    let level = Some(Level::Linearizable);
     let direct = DirectRead { level, outlines: true, ..caller.direct_read(name.0, &name.1) };
     let now = match direct.run(&caller.gateway.node).await {
         Ok(Some(found)) => found.token.map(Token::from),

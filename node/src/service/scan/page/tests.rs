@@ -78,7 +78,7 @@ fn plan(range: &Range, level: Level, keys_max: u32, down: BTreeSet<NodeId>) -> S
         finishes: false,
         listing_skips: None,
         me: NodeId(1),
-        level: level.into(),
+        level,
         epoch: RingEpoch(1),
         homes: by_homes.into_iter().collect(),
         preferred: (1..=5).map(NodeId).collect(),

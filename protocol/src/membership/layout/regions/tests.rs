@@ -69,12 +69,12 @@ fn a_new_region_needs_a_majority_of_the_old_replicas_until_its_move_ends() {
     let [old, new] = ["eu=3", "eu=3,ap=1"].map(|copies| founded(copies).of(group(0)).homes.clone());
     let homes = old.joined(&new);
     let is_met = |scope, places: &[usize]| {
-        let needed = Needed::in_scope(scope, &homes, Options::default()).expect("it names its region");
+        let needed = Needed::by_region(scope, &homes, Options::default()).expect("it names its region");
         needed.is_met(&homes, |node| homes.position(node).is_some_and(|place| places.contains(&place)))
     };
-    let [eu, ap] = ["eu", "ap"].map(|name| Scope::Region(region(name)));
+    let [eu, ap] = ["eu", "ap"].map(|name| Level::LocalQuorumIn(region(name)));
     assert!(is_met(eu, &[0, 1]) && !is_met(eu, &[0, 3]));
-    for scope in [ap, Scope::Each] {
+    for scope in [ap, Level::EachQuorum] {
         assert!(is_met(scope, &[0, 1, 3]) && !is_met(scope, &[0, 3]) && !is_met(scope, &[0, 1, 2]));
     }
     assert_eq!(homes.old(), old);
@@ -100,7 +100,10 @@ fn a_node_joins_its_region_by_one_layout_and_a_member_stays_in_its_own() {
 fn a_scope_lasts_until_the_level_of_its_bucket_changes() {
     let spec = |layout: &Layout| layout.regions().spec(&layout.buckets()[&DEFAULT]);
     let plain = founded("eu=3,us=3");
-    let local = plain.changed(&BucketSpec { scope: Scope::Local, ..spec(&plain) }.change(&plain, false));
+    let local = plain.changed(
+        &BucketSpec { scope: crate::membership::layout::Scope::of(Level::LocalQuorum), ..spec(&plain) }
+            .change(&plain, false),
+    );
     let remove = LayoutChange::Region(RegionChange::Remove { region: region("us"), is_lost: false });
     let mut layout = local.and_then(|local| local.changed(&remove)).expect("eu is left");
     let bucket = spec(&layout).properties;
