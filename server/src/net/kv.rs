@@ -69,11 +69,11 @@ impl KvService {
     /// Begins a call.
     pub(crate) fn begin(&self, message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
         let is_plain = !self.server.node.env.tracer.is_on() && !matches!(message, KeyValueRequest::Traced { .. });
-        if is_plain && self.is_free() { self.serve_call(message) } else { self.begin_by_region(message) }
+        if is_plain && self.is_free() { self.serve_call(message) } else { self.begin_in_scope(message) }
     }
 
     #[inline(never)]
-    fn begin_by_region(&self, mut message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
+    fn begin_in_scope(&self, mut message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
         let (tracer, mut given) = (&self.server.node.env.tracer, None);
         if let KeyValueRequest::Traced { parent, call } = message {
             let Some(call) = postcard::from_bytes(&call).ok().filter(KeyValueRequest::is_traceable) else {
