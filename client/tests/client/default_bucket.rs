@@ -14,6 +14,6 @@ fn the_client_has_every_operation_of_a_bucket() {
     let client = concat!(include_str!("../../src/client.rs"), include_str!("../../src/client/default_bucket.rs"));
     let bucket = concat!(include_str!("../../src/bucket.rs"), include_str!("../../src/kv/pin.rs"));
     let missing: Vec<_> = methods(bucket).filter(|name| !methods(client).any(|it| it == *name)).collect();
-    // `at_level` stands for three of them. The other two describe a bucket.
-    assert_eq!(missing, ["name", "level", "scope", "at", "scoped"]);
+    // Only a bucket has a name.
+    assert_eq!(missing, ["name"]);
 }
