@@ -111,9 +111,9 @@ test-long: binary model ## run what takes hours: all models, SEEDS of each workl
 	scripts/check-api </dev/null
 	scripts/check-install </dev/null
 
-upgrade: binary clients ## take real nodes from the last release, or the commit PREVIOUS, to this binary and back
+upgrade: binary clients ## take real nodes from the last release to this binary and back
 	@scripts/prepare --e2e </dev/null
-	@previous=$$(scripts/build-release $(PREVIOUS) </dev/null); \
+	@previous=$$(scripts/build-release </dev/null); \
 		QUORATE_PREVIOUS=$$previous $(PYTEST) tests/e2e/operations/test_upgrade.py $(ARGS) </dev/null
 
 model: prepare ## explore every configuration of the linearizable mode, the large ones too; takes many minutes
@@ -174,7 +174,7 @@ build-tests: prepare
 	cargo test $(IN_PROFILE) $(QUIET) --no-run </dev/null
 
 previous:
-	@scripts/build-release $(PREVIOUS) </dev/null
+	@scripts/build-release </dev/null
 
 prepare:
 	@scripts/prepare </dev/null

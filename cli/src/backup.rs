@@ -1,8 +1,7 @@
 //! `quorate backup`: the keys, buckets, users and quotas of a running cluster, in a directory or an S3 store.
 //!
 //! **Promise.** A backup that is listed is whole, and its files were read back. The backup holds all keys as of one
-//! instant, with every write that was acknowledged before that instant at the backup's level or at `linearizable`. At
-//! cluster version 18 each key has an instant of its own.
+//! instant, with every write that was acknowledged before that instant at the backup's level or at `linearizable`.
 //!
 //! [`quorate_backup`] has the files. This module talks to the cluster.
 
@@ -155,8 +154,6 @@ enum BackupError {
     OverQuota { bucket: BucketName, needed: u64, limit: NonZeroU64, unit: &'static str },
     #[error("after the restore the cluster holds other values than the backup: has somebody else written to it?")]
     Differs,
-    #[error("all is restored but these collections, which are beyond the size limit: {0}")]
-    LeftOut(String),
     #[error("{} may be incomplete: the warnings say what to do", output::Count(*.0, "large collection"))]
     Shorter(u64),
     #[error("--again needs --backup with the number of the interrupted restore: a newer backup may lack its keys")]
@@ -179,7 +176,7 @@ enum BackupError {
 impl From<BackupError> for CliError {
     fn from(error: BackupError) -> Self {
         let exit = match error {
-            BackupError::Differs | BackupError::LeftOut(_) | BackupError::Shorter(_) => Exit::CheckFailed,
+            BackupError::Differs | BackupError::Shorter(_) => Exit::CheckFailed,
             BackupError::NoRight | BackupError::NoAdmin => Exit::Denied,
             _ => Exit::Usage,
         };

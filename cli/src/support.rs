@@ -152,8 +152,8 @@ async fn of_node(client: &Client, node: NodeId) -> Vec<Part> {
     files.map(|(name, content)| (format!("{node}/{name}"), content)).collect()
 }
 
-fn answered<T>(answer: Result<Option<Result<T, impl ToString>>, quorate_client::Error>) -> Result<T, String> {
-    let answer = answer.map_err(|error| error.to_string())?.ok_or("the node runs an earlier release")?;
+fn answered<T>(answer: Result<Result<T, impl ToString>, quorate_client::Error>) -> Result<T, String> {
+    let answer = answer.map_err(|error| error.to_string())?;
     answer.map_err(|refusal| refusal.to_string())
 }
 

@@ -69,8 +69,7 @@ pub struct Bucket {
 
 impl Bucket {
     /// Returns the cluster time, by which values expire: the time of most nodes' clocks, to about half a second,
-    /// whatever this machine's clock shows. The call waits for no node. Nodes of release 0.1.0 do not report their
-    /// time; with them, the call returns this machine's time.
+    /// whatever this machine's clock shows. The call waits for no node.
     #[must_use]
     pub fn now(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(self.inner.now_ms())

@@ -22,7 +22,7 @@ use quorate_protocol::client::unsettled::UnknownWrites;
 use quorate_protocol::membership::layout::{Layout, LayoutRefusal, Regions, UpgradeBlocker, View};
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::transaction::votes::KeyName;
-use quorate_protocol::{BucketId, BucketProperties, ClientId, ProtocolVersion, Tick};
+use quorate_protocol::{BucketId, BucketProperties, ClientId, Tick};
 use quorate_ring::{NodeId, Ring};
 use quorate_rpc::activity::Activity;
 use quorate_rpc::kv::{
@@ -101,8 +101,6 @@ pub(crate) struct Inner {
     pub(crate) unknown_writes: Mutex<UnknownWrites<KeyName>>,
     /// Makes tasks take turns to resolve the operations of one key.
     pub(crate) settling: Session,
-    /// A reply has shown that the cluster announces blind writes.
-    pub(crate) announces: AtomicBool,
     /// A node has said that the cluster has receipts.
     pub(crate) has_receipts: AtomicBool,
     /// Makes tasks take turns to update one key at `linearizable`. This session only orders tasks, and records nothing
@@ -153,7 +151,6 @@ impl Client {
             updates: Session::new(),
             unknown_writes: Mutex::new(UnknownWrites::new(options.options)),
             settling: Session::new(),
-            announces: AtomicBool::new(false),
             has_receipts: AtomicBool::new(false),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
         };
@@ -263,7 +260,7 @@ impl Client {
         self.ask(Verb::Get, node, ask).await
     }
 
-    /// Takes, reads or releases a snapshot of a cluster of version 19, for `quorate backup`. Needs the right `admin:*`.
+    /// Takes, reads or releases a snapshot of the cluster, for `quorate backup`. Needs the right `admin:*`.
     ///
     /// # Errors
     /// As [`Client::status_of`]. The node may have lost the snapshot, too.
@@ -326,10 +323,7 @@ impl Client {
     /// # Errors
     /// As for [`Client::status_of`].
     pub async fn versions_of(&self, node: NodeId) -> Result<Versions, Error> {
-        let ask = async |channel: Arc<Channel>, left| match channel.version {
-            ProtocolVersion::V18 => Ok(Versions { binary: channel.version, directory: channel.version }),
-            _ => channel.calls.versions(call_context(left)).await,
-        };
+        let ask = async |channel: Arc<Channel>, left| channel.calls.versions(call_context(left)).await;
         self.ask(Verb::Status, node, ask).await
     }
 
@@ -339,73 +333,54 @@ impl Client {
     /// # Errors
     /// As [`Client::status_of`].
     pub async fn lag(&self, node: NodeId) -> Result<BTreeMap<quorate_ring::Region, u64>, Error> {
-        let ask = async |channel: Arc<Channel>, left| match channel.version {
-            ProtocolVersion::V18 => Ok(BTreeMap::new()),
-            _ => channel.calls.lag(call_context(left)).await,
-        };
+        let ask = async |channel: Arc<Channel>, left| channel.calls.lag(call_context(left)).await;
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// A node's slow log and top keys. None from a node of an earlier release.
+    /// A node's slow log and top keys.
     ///
     /// # Errors
     /// As [`Client::status_of`].
-    pub async fn activity_of(&self, node: NodeId) -> Result<Option<Result<Activity, Failure>>, Error> {
-        let ask = async |channel: Arc<Channel>, left| match channel.version.has_activity() {
-            true => channel.calls.activity(call_context(left)).await.map(Some),
-            false => Ok(None),
-        };
+    pub async fn activity_of(&self, node: NodeId) -> Result<Result<Activity, Failure>, Error> {
+        let ask = async |channel: Arc<Channel>, left| channel.calls.activity(call_context(left)).await;
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// Returns a node's progress in rebalancing: how much data the node holds, and how fast it copies. A node of
-    /// release 0.1.0 gives `None`. Needs an operator client.
+    /// Returns a node's progress in rebalancing: how much data the node holds, and how fast it copies. Needs an
+    /// operator client.
     ///
     /// # Errors
     /// As [`Client::status_of`].
-    pub async fn move_progress_of(&self, node: NodeId) -> Result<Option<MoveProgress>, Error> {
-        let ask = async |channel: Arc<Channel>, left| match channel.version {
-            ProtocolVersion::V18 => Ok(None),
-            _ => channel.calls.move_progress(call_context(left)).await.map(Some),
-        };
+    pub async fn move_progress_of(&self, node: NodeId) -> Result<MoveProgress, Error> {
+        let ask = async |channel: Arc<Channel>, left| channel.calls.move_progress(call_context(left)).await;
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// Returns a node's report on its peers and its disk, from which self-healing decides. A node of an earlier release
-    /// gives `None`. Needs an operator client.
+    /// Returns a node's report on its peers and its disk, from which self-healing decides.
+    /// Needs an operator client.
     ///
     /// # Errors
     /// As [`Client::status_of`].
     pub async fn view_of(&self, node: NodeId) -> Result<Option<View>, Error> {
-        let ask = async |channel: Arc<Channel>, left| match channel.version.has_node_reports() {
-            true => channel.calls.view(call_context(left)).await,
-            false => Ok(None),
-        };
+        let ask = async |channel: Arc<Channel>, left| channel.calls.view(call_context(left)).await;
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// Returns a node's report on the links between the nodes. A node of an earlier release gives `None`.
+    /// Returns a node's report on the links between the nodes.
     ///
     /// # Errors
     /// As [`Client::status_of`].
-    pub async fn links_of(&self, node: NodeId) -> Result<Option<LinkReport>, Error> {
-        let ask = async |channel: Arc<Channel>, left| match channel.version.has_node_reports() {
-            true => channel.calls.links(call_context(left)).await.map(Some),
-            false => Ok(None),
-        };
+    pub async fn links_of(&self, node: NodeId) -> Result<LinkReport, Error> {
+        let ask = async |channel: Arc<Channel>, left| channel.calls.links(call_context(left)).await;
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// Returns a node's settings and recent log lines. A node of an earlier release gives `None`. Needs an operator
-    /// client, and the right `admin:*`.
+    /// Returns a node's settings and recent log lines. Needs an operator client, and the right `admin:*`.
     ///
     /// # Errors
     /// As [`Client::status_of`]. The answer may be a refusal, too.
-    pub async fn diagnostics_of(&self, node: NodeId) -> Result<Option<Result<Diagnostics, Failure>>, Error> {
-        let ask = async |channel: Arc<Channel>, left| match channel.version.has_node_reports() {
-            true => channel.calls.diagnostics(call_context(left)).await.map(Some),
-            false => Ok(None),
-        };
+    pub async fn diagnostics_of(&self, node: NodeId) -> Result<Result<Diagnostics, Failure>, Error> {
+        let ask = async |channel: Arc<Channel>, left| channel.calls.diagnostics(call_context(left)).await;
         self.ask(Verb::Status, node, ask).await
     }
 
@@ -437,15 +412,14 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// Makes a node record in its audit log that this client is restoring `what`, or has restored it. Returns false for
-    /// a node of an earlier release, which records nothing. Needs the right `admin:*`.
+    /// Makes a node record in its audit log that this client is restoring `what`, or has restored it.
+    /// Needs the right `admin:*`.
     ///
     /// # Errors
     /// As [`Client::status_of`].
-    pub async fn audit_restore(&self, node: NodeId, what: &str, is_done: bool) -> Result<bool, Error> {
-        let ask = async |channel: Arc<Channel>, left| match channel.version.audits_restores() {
-            true => channel.calls.audit_restore(call_context(left), what.to_owned(), is_done).await.map(|()| true),
-            false => Ok(false),
+    pub async fn audit_restore(&self, node: NodeId, what: &str, is_done: bool) -> Result<(), Error> {
+        let ask = async |channel: Arc<Channel>, left| {
+            channel.calls.audit_restore(call_context(left), what.to_owned(), is_done).await
         };
         self.ask(Verb::Status, node, ask).await
     }

@@ -104,7 +104,7 @@ impl ClusterActivity {
     pub async fn gather(client: &Client, (limit, since): (usize, Duration), within: Duration) -> Self {
         let ask = async |node| {
             let answer = timeout(within, client.activity_of(node)).await.or(Err("it does not answer"))?;
-            let answer = answer.map_err(|error| error.to_string())?.ok_or("it runs an earlier release")?;
+            let answer = answer.map_err(|error| error.to_string())?;
             answer.map_err(|failure| failure.to_string())
         };
         let (ids, mut slow, mut tops, mut nodes) =

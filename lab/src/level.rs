@@ -78,8 +78,7 @@ impl Levels {
         read.zip(write).is_some_and(|(read, write)| u16::from(read) + u16::from(write) > u16::from(replicas))
     }
 
-    /// The level of the last reads, which must see every write: `all`, or `linearizable` if writes are. In a cluster of
-    /// version 18, a read at `all` can miss a linearizable write.
+    /// The level of the last reads, which must see every write: `all`, or `linearizable` if writes are.
     pub fn for_last_reads(self) -> Level {
         if self.write == Level::Linearizable { Level::Linearizable } else { Level::All }
     }

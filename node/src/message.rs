@@ -160,33 +160,7 @@ impl TaskRequest {
     /// request.
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
-        match self {
-            Self::Range(request) if request.wanted == Wanted::Digests => ProtocolVersion::V21,
-            Self::RangeTo(_, request) if request.wanted == Wanted::Digests => ProtocolVersion::V21,
-            Self::Ping
-            | Self::Replica(_)
-            | Self::Range(_)
-            | Self::Sums(_)
-            | Self::Keys(_)
-            | Self::Purged
-            | Self::Retire(..)
-            | Self::Taken(_)
-            | Self::Versions(..)
-            | Self::Usage(_)
-            | Self::Propose(_)
-            | Self::Finished(_) => ProtocolVersion::V18,
-            Self::Release(_) | Self::PurgedPage(..) | Self::Copy(..) | Self::Gateway(_) => ProtocolVersion::V19,
-            Self::Snapshot(..) | Self::Relay(_) | Self::Backlog | Self::Pages(..) | Self::Runs(_) => {
-                ProtocolVersion::V19
-            }
-            Self::Resolve(..) | Self::Poll(_) | Self::Changes(_) | Self::RangeTo(..) => ProtocolVersion::V20,
-            Self::Witness(_) | Self::Holds(_) | Self::View | Self::Misses(..) => ProtocolVersion::V21,
-            Self::RangeShare(..) | Self::ReadWithin(_) | Self::Quiet(_) => ProtocolVersion::V21,
-            Self::Store(layout) => layout.version(),
-            Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
-                ProtocolVersion::V19
-            }
-        }
+        if let Self::Store(layout) = self { layout.version() } else { ProtocolVersion::OLDEST }
     }
 }
 

@@ -12,7 +12,7 @@ use std::task::Poll;
 use futures::future::{Either, select};
 use futures::task::AtomicWaker;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{Defect, KeyRecord, Tick};
+use quorate_protocol::{KeyRecord, Tick};
 use quorate_ring::NodeId;
 
 use crate::env::{Disk, Page, Walk};
@@ -148,8 +148,7 @@ pub(crate) async fn notify_all(node: &Node<impl Env>, request: TaskRequest) {
 /// Notifies the first `count_max` peers that are up and whose version has the request, and waits for them.
 pub(crate) async fn notify(node: &Node<impl Env>, request: TaskRequest, count_max: usize) {
     let mut peers = node.peer_ids();
-    let knows = |version| request.since() <= version || node.options().has(Defect::NewMessageToOldPeer);
-    peers.retain(|peer| node.version_with(*peer).is_some_and(knows));
+    peers.retain(|peer| node.version_with(*peer).is_some_and(|version| request.since() <= version));
     peers.truncate(count_max);
     futures::future::join_all(
         peers.into_iter().map(|peer| node.env.ask(peer, request.clone(), note_within(node, peer))),

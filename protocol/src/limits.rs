@@ -51,24 +51,20 @@ pub const BULK_KEYS_MAX: usize = 131_072;
 /// all.
 pub const BULK_NAMES_BYTES_MAX: usize = 16 << 20;
 
-/// Most keys of a transaction below cluster version 19.
-pub const V18_TRANSACTION_KEYS_MAX: usize = 128;
+/// The most keys of a transaction that is not *large*.
+pub const SMALL_TRANSACTION_KEYS_MAX: usize = 128;
 
-/// The most bytes of a transaction's key names together, below cluster version 19.
-pub const V18_TRANSACTION_NAMES_BYTES_MAX: usize = 32 * 1024;
-
-/// The most bytes of the values in a transaction. One key gets at most [`VALUE_BYTES_MAX`] of these bytes. Below
-/// cluster version 19 that limit holds for all keys together.
+/// The most bytes of the values in a transaction. One key gets at most [`VALUE_BYTES_MAX`] of these bytes.
 pub const TRANSACTION_VALUES_BYTES_MAX: usize = 16 * VALUE_BYTES_MAX;
 
 /// The most values in a transaction, counting the names of entries too. Even an empty value takes memory. Protocol 18
 /// allows as many.
-pub const TRANSACTION_WORDS_MAX: usize = V18_TRANSACTION_KEYS_MAX * (2 * OPERATION_ENTRIES_MAX + 1);
+pub const TRANSACTION_WORDS_MAX: usize = SMALL_TRANSACTION_KEYS_MAX * (2 * OPERATION_ENTRIES_MAX + 1);
 
 /// Most bytes of the values that a transaction reads.
 pub const TRANSACTION_READ_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
 
-/// The most bytes of a collection that is one value, and of any collection below cluster version 19. The size counts
+/// The most bytes of a collection that is one value. The size counts
 /// its names and values, and [`ENTRY_BYTES`](crate::api::collection::ENTRY_BYTES) for each entry.
 pub const COLLECTION_BYTES_MAX: usize = VALUE_BYTES_MAX;
 

@@ -67,14 +67,14 @@ pub enum ReplicaRequest {
         /// The Paxos request.
         request: PaxosRequest,
     },
-    /// Note a write's dot, and return the versions that the write's coordinator lacks. Since cluster version 20.
+    /// Note a write's dot, and return the versions that the write's coordinator lacks.
     Announce {
         /// Act only at this ring epoch.
         epoch: RingEpoch,
         /// The write.
         write: Box<Announcement>,
     },
-    /// The strict `Read` on behalf of a client. Since cluster version 20.
+    /// The strict `Read` on behalf of a client.
     QuorumRead {
         /// Answer only at this ring epoch.
         epoch: RingEpoch,
@@ -85,7 +85,7 @@ pub enum ReplicaRequest {
         digest: Option<u64>,
     },
     /// The weak `Read` on behalf of a session that has seen the key before. A
-    /// [provisional](crate::membership::identity) node may refuse it. Since cluster version 21.
+    /// [provisional](crate::membership::identity) node may refuse it.
     SessionRead {
         /// The context that the session has seen. It is empty if the session found no record of the key.
         seen: Context,
@@ -203,7 +203,7 @@ pub enum ReplicaReply {
     Paxos(Box<PaxosReply>),
     /// The replica refused the request, and did nothing.
     Refused(Refusal),
-    /// The answer to a strict `Read` whose sibling set may lack a linearizable write. Since cluster version 19.
+    /// The answer to a strict `Read` whose sibling set may lack a linearizable write.
     Undecided {
         /// All versions that the replica holds for the key, as in `State`.
         siblings: Siblings,
@@ -222,7 +222,7 @@ pub enum ReplicaReply {
     Same,
     /// The answer to `Announce`, in place of an empty `State`.
     NothingNew,
-    /// The answer to the `Announce` of a retry, like `Recalled`. Since cluster version 21.
+    /// The answer to the `Announce` of a retry, like `Recalled`.
     RecalledStored {
         /// The versions that the coordinator lacks.
         siblings: Siblings,
@@ -381,7 +381,7 @@ pub fn apply(
     }
     match request {
         ReplicaRequest::Read { strict: Some(_) } | ReplicaRequest::QuorumRead { .. }
-            if partition.version.marks_undecided() && record.may_hide_write(options) =>
+            if record.may_hide_write(options) =>
         {
             ReplicaReply::Undecided { siblings: record.eventual.clone() }
         }

@@ -36,6 +36,6 @@ pub trait Admin {
     async fn faults() -> Faults;
     /// Pauses the node for `ms` milliseconds, [`PAUSE_MS_MAX`] at most; returns before the pause.
     async fn pause(ms: u64);
-    /// The faults that the node was started with. Since version 19.
+    /// The faults that the node was started with.
     async fn initial_faults() -> Faults;
 }

@@ -10,7 +10,7 @@
 //!   tell whether the other comes with the data directory that it knows
 //!   ([`quorate_protocol::membership::incarnation`]).
 //! - *In a cluster with a secret* each side proves that it knows the secret, with a [`Proof`] over all that both have
-//!   said, from version 19 on also over the version. Nothing that a node says of itself or of the other is believed
+//!   said, and over the version. Nothing that a node says of itself or of the other is believed
 //!   without.
 //!
 //! ```text
@@ -50,6 +50,9 @@ pub const MAGIC: [u8; 4] = *b"QRTE";
 /// The newest version that this binary speaks.
 pub const PROTOCOL_VERSION: u16 = ProtocolVersion::NEWEST.0;
 
+/// The version that 0.1.3 names in a hello of [`Class::Discovery`]. The messages are those of version 21.
+const DISCOVERY_OF_LAST_RELEASE: ProtocolVersion = ProtocolVersion(19);
+
 /// Longest hello in bytes; a hello is a few names and numbers.
 const HELLO_BYTES_MAX: u16 = 4096;
 
@@ -69,7 +72,7 @@ pub enum Class {
     Admin,
     /// Status and metrics. Accepted even when the limit for clients is reached.
     Operator,
-    /// A node with an empty data directory asks whether there is a cluster. Since version 19.
+    /// A node with an empty data directory asks whether there is a cluster.
     Discovery,
     /// An operator calls a node that waits with an empty data directory, see [`waiting`]. Since version 22.
     Waiting,
@@ -197,7 +200,7 @@ pub struct NodeWelcome {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum HelloRefusal {
     /// The listener speaks another version of the protocol.
-    #[error("it speaks protocol version {theirs}, this side {PROTOCOL_VERSION}")]
+    #[error("it speaks protocol version {theirs}, this side {PROTOCOL_VERSION}; upgrade the older of the two")]
     Version {
         /// The listener's version.
         theirs: u16,
@@ -298,7 +301,10 @@ pub enum HelloError {
     #[error("the other side speaks TLS, and this side has no `tls.directory`")]
     SpeaksTls,
     /// The other side speaks another version.
-    #[error("the other side speaks protocol version {theirs}, this side {PROTOCOL_VERSION}")]
+    #[error(
+        "the other side speaks protocol version {theirs}, this side {PROTOCOL_VERSION}; a release works only with the \
+         one before it, so upgrade the older of the two"
+    )]
     OtherVersion {
         /// The other side's protocol version.
         theirs: u16,
@@ -362,7 +368,7 @@ pub async fn discover<S>(stream: &mut S, hello: &Hello) -> Result<Presence, Hell
 where
     S: AsyncReadExt + AsyncWriteExt + Unpin,
 {
-    match ask(stream, ProtocolVersion::V19, hello).await? {
+    match ask(stream, ProtocolVersion::OLDEST, hello).await? {
         HelloReply::Presence(presence) => Ok(presence),
         _ => Err(UNPROVEN),
     }
@@ -395,18 +401,9 @@ impl Speaker<'_> {
         self.key.map(|key| key.prove(side, &self.covering(said)))
     }
 
-    /// Returns the data that a proof covers. A proof of version 18 does not cover the version number.
+    /// Returns the data that a proof covers.
     fn covering<T: Serialize>(&self, said: T) -> impl Serialize {
-        #[derive(Serialize)]
-        #[serde(untagged)]
-        enum Covered<T> {
-            Unversioned(T),
-            Versioned([u8; 4], ProtocolVersion, T),
-        }
-        match self.version {
-            ProtocolVersion::V18 => Covered::Unversioned(said),
-            version => Covered::Versioned(MAGIC, version, said),
-        }
+        (MAGIC, self.version, said)
     }
 
     /// Checks the other side's proof of its message, if there is a secret.
@@ -517,7 +514,11 @@ pub async fn receive_hello<S>(stream: &mut S) -> Result<(Hello, ProtocolVersion)
 where
     S: AsyncReadExt + AsyncWriteExt + Unpin,
 {
-    let received = receive_any(stream, ProtocolVersion::is_known).await;
+    let may_be_known = |version: ProtocolVersion| version.is_known() || version == DISCOVERY_OF_LAST_RELEASE;
+    let received = receive_any(stream, may_be_known).await.and_then(|(hello, version): (Hello, _)| {
+        let is_known = version.is_known() || hello.class == Class::Discovery;
+        is_known.then_some((hello, version)).ok_or(HelloError::OtherVersion { theirs: version.0 })
+    });
     if matches!(received, Err(HelloError::OtherVersion { .. })) {
         let refusal = HelloRefusal::Version { theirs: PROTOCOL_VERSION };
         answer(stream, ProtocolVersion::NEWEST, &HelloReply::Refused(refusal)).await?;
@@ -721,20 +722,33 @@ mod tests {
             };
             negotiate(oldest, dial, |error| Some(error)).await.ok().map(|((), version)| version.0)
         };
-        assert_eq!(with(18, ProtocolVersion::V18).await, Some(18));
-        assert_eq!(with(19, ProtocolVersion::V18).await, Some(19));
-        for (theirs, oldest) in [(18, ProtocolVersion::V19), (4, ProtocolVersion::V18), (99, ProtocolVersion::V18)] {
+        assert_eq!(with(21, ProtocolVersion::V21).await, Some(21));
+        assert_eq!(with(22, ProtocolVersion::V21).await, Some(22));
+        for (theirs, oldest) in [(21, ProtocolVersion::V22), (20, ProtocolVersion::V21), (99, ProtocolVersion::V21)] {
             assert_eq!(with(theirs, oldest).await, None);
         }
     }
 
     #[test]
-    fn a_proof_of_version_18_is_the_released_one_and_counts_in_no_other() {
+    fn a_proof_counts_in_no_other_version() {
         let key = PeerKey::new("demo", "secret");
         let speaker = |version| Speaker { key: Some(&key), once: [0; 16], version };
-        let proof = speaker(ProtocolVersion::V18).prove(Side::Caller, &hello());
-        assert_eq!(proof, Some(key.prove(Side::Caller, &hello())));
-        assert!(speaker(ProtocolVersion::V19).believes(proof, Side::Caller, &hello()).is_err());
+        let proof = speaker(ProtocolVersion::V21).prove(Side::Caller, &hello());
+        assert_eq!(proof, Some(key.prove(Side::Caller, &(MAGIC, ProtocolVersion::V21, hello()))));
+        assert!(speaker(ProtocolVersion::V22).believes(proof, Side::Caller, &hello()).is_err());
+    }
+
+    #[tokio::test]
+    async fn a_version_before_the_last_release_is_refused_but_for_the_discovery_of_that_release() {
+        for (version, class, is_heard) in
+            [(20, Class::Client, false), (19, Class::Client, false), (19, Class::Discovery, true)]
+        {
+            let (mut caller, mut listener) = tokio::io::duplex(1024);
+            send(&mut caller, ProtocolVersion(version), &Hello::of_client(None, class)).await.expect("written");
+            let refusal = receive_hello(&mut listener).await.err().map(|error| error.to_string());
+            assert_eq!(refusal.is_none(), is_heard);
+            assert!(refusal.is_none_or(|text| text.ends_with("upgrade the older of the two")));
+        }
     }
 
     #[tokio::test]

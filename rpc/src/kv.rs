@@ -264,15 +264,6 @@ pub struct Doors {
     pub http: Option<String>,
 }
 
-impl Doors {
-    /// Keeps only the listeners that a caller of this version can decode.
-    #[must_use]
-    pub fn for_client_of(mut self, version: ProtocolVersion) -> Self {
-        self.redis.retain(|(level, _)| level.is_none_or(|level| level.since() <= version));
-        self
-    }
-}
-
 /// The bounds on the time of day, by the members' clocks. The bounds differ if a node knows only two clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TimeBounds {
@@ -387,48 +378,45 @@ pub trait KeyValue {
     async fn commit(request: CommitRequest) -> Result<CommitReply, Failure>;
     /// Returns the outcome of a transaction, and ends the transaction if it was still open.
     async fn settle(request: SettleRequest) -> Result<OutcomeReply, Failure>;
-    /// The versions of the node's binary and data directory. Since version 19.
+    /// The versions of the node's binary and data directory.
     async fn versions() -> Versions;
-    /// The time of day, unless the node has peers and has heard the clock of none. Since version 19.
+    /// The time of day, unless the node has peers and has heard the clock of none.
     async fn time() -> Option<TimeBounds>;
-    /// Returns how much data the node holds, and how fast it copies. Empty unless an operator asks. Since version 19.
+    /// Returns how much data the node holds, and how fast it copies. Empty unless an operator asks.
     async fn move_progress() -> MoveProgress;
-    /// Takes, reads or releases a snapshot of the cluster. Since version 19.
+    /// Takes, reads or releases a snapshot of the cluster.
     async fn snapshot(id: SnapshotId, request: SnapshotRequest) -> Result<SnapshotReply, Failure>;
-    /// The regions of members and buckets. Since version 19.
+    /// The regions of members and buckets.
     async fn regions() -> Regions;
-    /// How many milliseconds the node is behind each other region. Since version 19.
+    /// How many milliseconds the node is behind each other region.
     async fn lag() -> BTreeMap<Region, u64>;
-    /// Reads parts of a collection. Since version 19.
+    /// Reads parts of a collection.
     async fn query(request: QueryRequest) -> Result<QueryReply, Failure>;
-    /// The next page of a change feed; none if the bucket has no feed. Since version 20.
+    /// The next page of a change feed; none if the bucket has no feed.
     async fn feed(request: FeedRequest) -> Result<Option<FeedReply>, Failure>;
-    /// Reads one key like `read`, and also says how a read at `within:T` was answered. Since version 20.
+    /// Reads one key like `read`, and also says how a read at `within:T` was answered.
     async fn read_bounded(request: ReadRequest) -> Result<(ReadReply, Option<Staleness>), Failure>;
-    /// Scans keys like `scan`, with the end of the range. Since version 20.
+    /// Scans keys like `scan`, with the end of the range.
     async fn scan_to(request: ScanRequest, end: RangeEnd) -> Result<ScanReply, Failure>;
-    /// Returns the node's slow log and top keys. Since version 20.
+    /// Returns the node's slow log and top keys.
     async fn activity() -> Result<Activity, Failure>;
-    /// Runs another call, given in encoded form, as part of a trace. The response is that of the inner call. Since
-    /// version 20.
+    /// Runs another call, given in encoded form, as part of a trace. The response is that of the inner call.
     async fn traced(parent: TraceParent, call: Bytes);
-    /// Returns the next page of a change feed like `feed`, and also says how far behind the consumer is. Since version
-    /// 21.
+    /// Returns the next page of a change feed like `feed`, and also says how far behind the consumer is.
     async fn feed_dated(request: FeedRequest, freshness: Freshness) -> Result<Option<(FeedReply, Freshness)>, Failure>;
-    /// Writes to the audit log that the caller restores `what`, or has done so. Since version 21.
+    /// Writes to the audit log that the caller restores `what`, or has done so.
     async fn audit_restore(what: String, is_done: bool);
 
-    /// Returns the node's report on its peers and its disk, from which healing decides. Only operators may ask. Since
-    /// version 21.
+    /// Returns the node's report on its peers and its disk, from which healing decides. Only operators may ask.
     async fn view() -> Option<View>;
 
-    /// Returns the state of the links between the nodes, as this node sees them. Since version 21.
+    /// Returns the state of the links between the nodes, as this node sees them.
     async fn links() -> LinkReport;
 
-    /// Returns the node's settings and recent log lines. Only administrators may ask. Since version 21.
+    /// Returns the node's settings and recent log lines. Only administrators may ask.
     async fn diagnostics() -> Result<Diagnostics, Failure>;
 
-    /// Says which keys have changed like `news`, and also where they live. Since version 21.
+    /// Says which keys have changed like `news`, and also where they live.
     async fn follow(request: FollowRequest) -> Result<(News<Bytes>, Replicas), Failure>;
 
     /// Returns the cluster version, as far as the node knows it. Since version 22.

@@ -66,7 +66,7 @@ pub async fn faults(network: &dyn Network, address: &str, cluster: &str) -> Resu
     ask(network, address, cluster, Class::Admin, async |stream| admin(stream).faults(context::current()).await).await
 }
 
-/// The faults that the node at `address` was started with. It must speak version 19.
+/// The faults that the node at `address` was started with.
 pub async fn initial_faults(network: &dyn Network, address: &str, cluster: &str) -> Result<Faults, LinkError> {
     ask(network, address, cluster, Class::Admin, async |stream| admin(stream).initial_faults(context::current()).await)
         .await

@@ -124,7 +124,6 @@ impl Network for TokioEnv {
         let connection = link.connection().ok_or(NoAnswer::Unreachable)?;
         // A deadline that has passed here has passed on the replica's clock too.
         request.begin_by = request.begin_by.map(|begin_by| connection.tick_at(Tick(begin_by)));
-        request.level = request.level.map(|level| level.for_version(connection.version));
         let within = Duration::from_micros(request.micros_left);
         match link.answer(connection.any_lane().call(PeerRequest::Forward { request }, within)).await? {
             PeerResponse::Forward(answer) => Ok(answer),

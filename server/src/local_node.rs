@@ -294,10 +294,10 @@ impl LocalNode {
         *self.0.server.node.gateway.lock().unwrap_or_else(PoisonError::into_inner) = Some(inbox);
     }
 
-    /// The other members that are up, and take messages for their gateways.
+    /// The other members that are up.
     pub fn gateway_peers(&self) -> Vec<NodeId> {
         let mut peers = self.layout().others(self.id());
-        peers.retain(|peer| self.0.server.node.version_with(*peer).is_some_and(ProtocolVersion::has_gateway_messages));
+        peers.retain(|peer| self.0.server.node.version_with(*peer).is_some());
         peers.into_iter().collect()
     }
 
@@ -305,7 +305,7 @@ impl LocalNode {
     pub fn ask_gateway(&self, peer: NodeId, message: Bytes, within: Duration) -> BoxFuture<'_, Option<Bytes>> {
         Box::pin(async move {
             let node = &self.0.server.node;
-            node.version_with(peer).filter(|version| version.has_gateway_messages())?;
+            node.version_with(peer)?;
             let response =
                 node.env.ask(peer, TaskRequest::Gateway(message), node.stretched(within.as_micros() as u64)).await;
             if let Ok(TaskResponse::Gateway(answer)) = response { Some(answer) } else { None }

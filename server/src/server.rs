@@ -431,7 +431,7 @@ fn open_store(
     if let Some(disk) = disk {
         return Store::open_in_memory(disk, options);
     }
-    crate::store::convert(config, init, options)?;
+    crate::store::migrate(config, init, options)?;
     let expected = Expected { cluster: config.cluster.id.to_string(), node: config.node.id };
     Store::open(&config.node.data_dir, &expected, init, &options.with_reserve(&config.node.data_dir))
 }

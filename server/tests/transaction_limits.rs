@@ -4,11 +4,11 @@ use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use quorate_protocol::api::collection::{Command, Kind};
 use quorate_protocol::api::failure::{Excess, Reason};
-use quorate_protocol::api::{since, validate};
+use quorate_protocol::api::validate;
 use quorate_protocol::paxos::Function;
 use quorate_protocol::transaction::key_names::{KeyNames, Role};
 use quorate_protocol::transaction::votes::{KeyName, Part, Update};
-use quorate_protocol::{Attempt, Body, BucketId, ClientId, OpId, ProtocolVersion};
+use quorate_protocol::{Attempt, Body, BucketId, ClientId, OpId};
 use quorate_rpc::kv::{CommitRequest, KeyPart, KeyValueRequest};
 use quorate_rpc::transport::{framed, framed_for_client};
 use tarpc::{ClientMessage, Request, context};
@@ -24,28 +24,25 @@ fn put(bytes: usize) -> Part {
 }
 
 #[test]
-fn each_version_takes_transactions_up_to_its_limits() {
+fn a_transaction_is_taken_up_to_its_limits() {
     let removal = Command::Remove { kind: Kind::List, names: vec!["0".into()] };
     assert!(!removal.merges(), "it runs only at linearizable");
     let removal = Part { expect: None, update: Some(Update::Modify(Function::Edit(vec![removal]))) };
     let [many, much] = [Excess::Keys, Excess::Values].map(|excess| Err(Reason::Excess(excess)));
     for (keys, part, expected) in [
-        (keys(128, 256), put(MIB / 128), [&Ok(()), &Ok(())]),
-        (keys(129, 4), put(1), [&many, &Ok(())]),
-        (keys(128, 257), put(1), [&many, &Ok(())]),
-        (keys(1_024, 128), put(MIB / 64), [&many, &Ok(())]),
-        (keys(1_025, 4), put(1), [&many, &many]),
-        (keys(1_024, 129), put(1), [&many, &many]),
-        (keys(16, 4), put(MIB), [&much, &Ok(())]),
-        (keys(17, 4), put(MIB), [&much, &much]),
-        (keys(1, 4), put(MIB + 1), [&much, &much]),
-        (keys(1, 4), removal, [&Err(Reason::NoCollection), &Ok(())]),
+        (keys(128, 256), put(MIB / 128), &Ok(())),
+        (keys(129, 4), put(1), &Ok(())),
+        (keys(128, 257), put(1), &Ok(())),
+        (keys(1_024, 128), put(MIB / 64), &Ok(())),
+        (keys(1_025, 4), put(1), &many),
+        (keys(1_024, 129), put(1), &many),
+        (keys(16, 4), put(MIB), &Ok(())),
+        (keys(17, 4), put(MIB), &much),
+        (keys(1, 4), put(MIB + 1), &much),
+        (keys(1, 4), removal, &Ok(())),
     ] {
         let parts = vec![part; keys.len()];
-        let checked = [ProtocolVersion::V18, ProtocolVersion::V19].map(|version| {
-            validate::check_transaction(&keys, &parts).and(since::check_transaction(version, keys.iter(), parts.iter()))
-        });
-        assert_eq!(checked.each_ref(), expected, "{} keys", keys.len());
+        assert_eq!(&validate::check_transaction(&keys, &parts), expected, "{} keys", keys.len());
     }
 }
 

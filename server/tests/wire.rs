@@ -1,8 +1,9 @@
 //! The bytes of every kind of message, frozen.
 //!
-//! A difference here is a change of the wire. `golden/wire.txt` is of version 18; `golden/wire-19.txt` to
-//! `golden/wire-21.txt` have what those versions add. All four are released, and never change.
-//! What version 22 adds is in `golden/wire-22*.txt`; `QUORATE_WRITE_GOLDEN=1` writes `wire-22.txt` anew.
+//! A difference here is a change of the wire. `golden/wire.txt` to `golden/wire-21.txt` have the messages of version
+//! 21, by the version that added them. They are released, and never change. Nor does `golden/old-layouts.txt`, with the
+//! layouts that earlier releases have stored. What version 22 adds is in `golden/wire-22*.txt`;
+//! `QUORATE_WRITE_GOLDEN=1` writes `wire-22.txt` anew.
 
 #[path = "wire/activity.rs"]
 mod activity;
@@ -33,8 +34,8 @@ use quorate_protocol::membership::bootstrap::Presence;
 use quorate_protocol::membership::incarnation::{IncarnationId, Position, Since};
 use quorate_protocol::membership::layout::Scope;
 use quorate_protocol::membership::layout::{
-    Clear, ClearRefusal, Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Membership, Rebuild, Site,
-    UpgradeBlocker,
+    Clear, ClearRefusal, Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Membership, Rebuild, RebuildRefusal,
+    Site, UpgradeBlocker,
 };
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::pages::Pager;
@@ -491,16 +492,19 @@ fn the_bytes_of_every_message_are_frozen() {
 
 #[test]
 fn the_bytes_of_version_19_are_frozen() {
-    let (lines, version) = (&mut String::new(), ProtocolVersion::V19);
-    let finalized = layout().changed(&LayoutChange::Finalize(version)).expect("it may be");
+    let (lines, version) = (&mut String::new(), ProtocolVersion(19));
+    let finalized = layout();
     let rebuild = LayoutChange::Rebuild(Rebuild { node: NodeId(1), address: "a:7400".to_owned(), claim: 300 });
     let rebuilt = finalized.changed(&rebuild).expect("it holds no keys");
     line(lines, "layout", &rebuilt);
-    line(lines, "layout for a client of 18", &rebuilt.for_client_of(ProtocolVersion::V18));
     line(lines, "finalize", &LayoutChange::Finalize(version));
     line(lines, "rebuild", &rebuild);
     line(lines, "not finalized", &LayoutRefusal::from(UpgradeBlocker::Down { node: NodeId(2) }));
-    line(lines, "not rebuilt", &layout().changed(&rebuild).expect_err("it is of version 18"));
+    line(
+        lines,
+        "not rebuilt",
+        &LayoutRefusal::from(RebuildRefusal::NotFinalized { node: NodeId(1), version: ProtocolVersion(18) }),
+    );
     let clear = Clear { bucket: "default".parse().expect("a name"), keyspace: BucketId(0), removes: false };
     let default = BucketProperties::new(clear.bucket.clone(), 1, WriteMode::Mixed);
     let closed = finalized.clone().with_bucket(default).changed(&LayoutChange::Clear(clear.clone()));
@@ -514,7 +518,7 @@ fn the_bytes_of_version_19_are_frozen() {
     let bounds = quorate_rpc::kv::TimeBounds { earliest_ms: 7, latest_ms: 300 };
     line(lines, "time reply", &KeyValueResponse::Time(Some(bounds)));
     line(lines, "versions", &KeyValueRequest::Versions {});
-    let versions = Versions { binary: version, directory: ProtocolVersion::V18 };
+    let versions = Versions { binary: version, directory: ProtocolVersion(18) };
     line(lines, "versions reply", &KeyValueResponse::Versions(versions));
     line(lines, "mark directory", &asked(TaskRequest::MarkDirectory(version)));
     line(lines, "stopping", &asked(TaskRequest::Stopping(IncarnationId(300))));
@@ -546,9 +550,8 @@ fn the_bytes_of_version_20_are_frozen() {
     use quorate_protocol::quorum::announce::{Announcement, Recalled};
 
     let lines = &mut String::new();
-    let finalized = layout().changed(&LayoutChange::Finalize(ProtocolVersion::V20)).expect("it may be");
+    let finalized = layout();
     line(lines, "layout", &finalized);
-    line(lines, "layout for a client of 19", &finalized.for_client_of(ProtocolVersion::V19));
     let dots = [Series::MAJORITY, Series::COMMANDS, Series::EACH_REGION, Series::of_region(2)]
         .map(|series| Dot { actor: Actor::Node { node: NodeId(2), epoch: KeyEpoch(300).in_series(series) }, n: 7 });
     line(lines, "dots of each series", &dots);
@@ -750,4 +753,23 @@ fn a_layout_counts_only_with_the_proof_of_a_member() {
     assert!(told(Some(&theirs)).proven(Some(&ours)).is_none() && told(None).proven(Some(&ours)).is_none());
     let other = Layout::default().after(|_| true).expect("another one").into();
     assert!(LayoutReply { layout: other, ..told(Some(&ours)) }.proven(Some(&ours)).is_none());
+}
+
+#[test]
+fn a_layout_of_an_earlier_release_is_migrated_and_keeps_its_replicas() {
+    for line in include_str!("golden/old-layouts.txt").lines() {
+        let (name, hex) = line.rsplit_once(": ").expect("a name and bytes");
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal");
+        let old: Layout = postcard::from_bytes(&Vec::from_iter((0..hex.len()).step_by(2).map(byte))).expect(name);
+        assert_eq!((old.version(), old.heal_after_micros().is_some()), (ProtocolVersion::NEWEST, true), "{name}");
+        let group = Group::keeping(3, PartitionId(0));
+        assert_eq!(old.of(group).homes, layout().of(group).homes, "{name}");
+        assert_eq!(postcard::from_bytes::<Layout>(&postcard::to_vec(&old).expect("it encodes")).as_ref(), Ok(&old));
+        assert_eq!(old.evened().map(|even| even.evened()), Some(None), "{name}");
+    }
+}
+
+#[test]
+fn a_refusal_of_an_unfinalised_cluster_of_the_last_release_says_what_to_do() {
+    assert!(LayoutRefusal::NoFeeds.to_string().ends_with("restart all nodes at once, with this release"));
 }

@@ -148,7 +148,7 @@ pub(crate) fn judge(options: &Options, recorder: &mut Recorder, quiet: Nanos) ->
         repeated: Some(recorder.repeated.clone()),
         unsynced: unsynced(options),
         cluster_version: (options.traffic == Traffic::Upgrade)
-            .then(|| options.old_version())
+            .then_some(quorate_protocol::ProtocolVersion::OLDEST)
             .or(options.version)
             .map(|it| it.0.into()),
         beyond: Vec::new(),

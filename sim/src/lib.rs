@@ -34,7 +34,7 @@
 //! - of a change feed: listings of several pages, and how a client waits. The barrier of a session;
 //! - of a recovery: transactions, `--lost` while a surviving member is down, and given-up nodes that start again;
 //! - of the clients' cluster time: transactions, and a client or gateway that starts before its node has heard two
-//!   peers. Only the workload `clock` asks for the time. Elsewhere clients use their own clocks, as in release 0.1.0;
+//!   peers. Only the workload `clock` asks for the time. Elsewhere clients use their own clocks;
 //! - finding a damaged file, and when a node gives up what it held: the run chooses a replica that begins anew;
 //! - filling the index, which the store does: here a disk only says at times that its index is incomplete;
 //! - a slow disk for what peers say that they hold: it is durable at once, together with all written before;

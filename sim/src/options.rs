@@ -94,7 +94,7 @@ pub(crate) struct NodeOptions {
     pub(crate) takes_turns: bool,
     /// Whether disks keep the Merkle journal. A disk with the journal has an index too.
     pub(crate) has_journal: bool,
-    /// Disks have an index from version 19 on.
+    /// Disks have an index.
     pub(crate) has_index: bool,
     /// Disks keep the traces of blind writes.
     pub(crate) has_traces: bool,
@@ -320,16 +320,6 @@ impl Options {
     /// deadline.
     pub(crate) fn far_micros(&self) -> u64 {
         self.random_of("distance", 0).pick(&[0, 5_000, 20_000, 60_000]).min(self.client.deadline_micros / 60)
-    }
-
-    /// The protocol version of the binary from which the operator upgrades.
-    pub(crate) fn old_version(&self) -> ProtocolVersion {
-        let mut random = self.random_of("old binary", 0);
-        if self.traffic == Traffic::Upgrade && random.chance(500) {
-            random.pick(&[ProtocolVersion::V19, ProtocolVersion::V20, ProtocolVersion::V21])
-        } else {
-            ProtocolVersion::OLDEST
-        }
     }
 
     /// How the cluster of the run begins.

@@ -81,11 +81,11 @@ impl Scanner {
     }
 
     /// Returns the scanner's next request, and the number of that request.
-    pub(crate) fn ask(&mut self, now: Tick, micros_left: u64, has_ends: bool) -> (ScanRequest, u64) {
+    pub(crate) fn ask(&mut self, now: Tick, micros_left: u64) -> (ScanRequest, u64) {
         let (random, levels) = (&mut self.random, &self.levels);
         // The time stands in for a draw.
-        let order = if has_ends && now.0 % 2 == 1 { Order::Descending } else { Order::Ascending };
-        let before = self.keys.get(now.0 as usize / 2 % (3 * self.keys.len() + 1)).filter(|_| has_ends);
+        let order = if now.0 % 2 == 1 { Order::Descending } else { Order::Ascending };
+        let before = self.keys.get(now.0 as usize / 2 % (3 * self.keys.len() + 1));
         let scan = self.scan.get_or_insert_with(|| Scanned {
             level: random.pick(levels),
             with_values: random.chance(700),

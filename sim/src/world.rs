@@ -195,7 +195,7 @@ impl World {
             |me: NodeId| founders.iter().filter(|node| **node != me).map(|node| (*node, sighting(*node))).collect();
         let mut clock_random = options.random_of("clocks", 0);
         let version =
-            if options.beginning() == Beginning::Old { options.old_version() } else { ProtocolVersion::NEWEST };
+            if options.beginning() == Beginning::Old { ProtocolVersion::OLDEST } else { ProtocolVersion::NEWEST };
         let version = options.version.unwrap_or(version);
         let layout = Arc::new(first_layout(&options, founders).founded_at(version));
         let homes = Key::all(&options).map(|key| key.placed(&layout).homes.clone()).collect();
@@ -257,7 +257,7 @@ impl World {
             _ if !is_founder => self.node(node).state = State::Outside,
             Beginning::Newest => self.with_node(node, Node::start),
             Beginning::Old => {
-                let binaries = [self.options.old_version(), ProtocolVersion::NEWEST];
+                let binaries = [ProtocolVersion::OLDEST, ProtocolVersion::NEWEST];
                 self.node(node).installed = self.chance(node).pick(&binaries);
                 self.with_node(node, Node::start);
             }
@@ -710,10 +710,10 @@ impl World {
     }
 
     /// Returns the nodes that no longer take part: nodes whose log is damaged, that their peers refuse, that are no
-    /// members, or that have no data directory and cannot be rebuilt.
+    /// members, or that have no data directory and were given up.
     pub(crate) fn away(&self) -> BTreeSet<NodeId> {
         let is_away = |node: &Node| match self.empty.contains_key(&node.id) {
-            true => !self.layout().version().has_rebuilds() || self.layout().is_given_up(node.id),
+            true => self.layout().is_given_up(node.id),
             false => matches!(node.state, State::Damaged | State::Outside) || node.is_quarantined(),
         };
         self.nodes.values().filter(|node| is_away(node)).map(|node| node.id).collect()

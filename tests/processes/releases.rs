@@ -51,18 +51,19 @@ impl Fixture {
         expected
     }
 
-    /// Starts the three nodes, and waits until each has served at `all`.
-    async fn start(&self, addresses: &[String]) -> Vec<Server> {
-        let start = |node: &str| {
-            let (config, data_dir) = (self.path(&format!("{node}.toml")), self.path(node));
-            let arguments = ["server", "--config", &config, "--set", &format!("node.data_dir={data_dir:?}")];
-            Server::spawn(&arguments, Path::new(&self.path(&format!("{node}.log"))))
-        };
-        let mut servers = Vec::from(["n1", "n2", "n3"].map(start));
+    fn spawn(&self, node: &str) -> Server {
+        let (config, data_dir) = (self.path(&format!("{node}.toml")), self.path(node));
+        let arguments = ["server", "--config", &config, "--set", &format!("node.data_dir={data_dir:?}")];
+        Server::spawn(&arguments, Path::new(&self.path(&format!("{node}.log"))))
+    }
+
+    /// Starts the nodes from n1 on, one for each address, and waits until each has served at `level`.
+    async fn start(&self, addresses: &[String], level: &str) -> Vec<Server> {
+        let mut servers = Vec::from_iter((1..=addresses.len()).map(|node| self.spawn(&format!("n{node}"))));
         for address in addresses {
             eventually("the node serves", async || {
                 servers.iter_mut().for_each(|server| assert!(server.runs(), "{}", server.log()));
-                let ran = run(&["get", "absent", "--level", "all", "--cluster", address]).await;
+                let ran = run(&["get", "absent", "--level", level, "--cluster", address]).await;
                 seen(ran.code == Some(3), ran.to_string())
             })
             .await;
@@ -131,7 +132,7 @@ async fn opens_whole(release: &'static str, network: &str) -> Fixture {
     let addresses = [1, 2, 3].map(|node| format!("{network}.{node}:{PORT}"));
     let (seeds, expected) = (addresses.join(","), fixture.expected());
     for expected in [&expected[..], &expected[..1]] {
-        let servers = fixture.start(&addresses).await;
+        let servers = fixture.start(&addresses, "all").await;
         for expected in expected {
             verify(&fixture, &seeds, expected).await;
         }
@@ -147,7 +148,7 @@ async fn opens_whole(release: &'static str, network: &str) -> Fixture {
 async fn directories_of_format_1_are_converted_and_hold_everything() {
     let fixture = opens_whole("24db7df", "127.81.1").await;
     let read = |name: &str| fs::read_to_string(fixture.path(name)).expect("readable");
-    assert!(read("n1/identity").contains("\"format\": 12,") && read("n1/identity.1").contains("\"format\": 1,"));
+    assert!(read("n1/identity").contains("\"format\": 16,") && read("n1/identity.1").contains("\"format\": 1,"));
     assert!(!read("n1.log").contains("converting"), "only the first start converts");
 }
 
@@ -168,7 +169,9 @@ async fn directories_of_format_14_hold_everything() {
 
 #[tokio::test]
 async fn directories_of_format_15_hold_everything() {
-    opens_whole("b200b1e", "127.81.15").await;
+    let fixture = opens_whole("b200b1e", "127.81.15").await;
+    let identity = fs::read_to_string(fixture.path("n1/identity")).expect("readable");
+    assert!(identity.contains("\"format\": 15,"), "the last release still opens it");
 }
 
 #[tokio::test]
@@ -225,4 +228,70 @@ async fn a_directory_of_an_unknown_format_is_refused_untouched() {
     }
     assert!(before.status.success());
     assert_eq!(String::from_utf8_lossy(&list().stdout), String::from_utf8_lossy(&before.stdout));
+}
+
+/// Waits for a line of a node's log, and kills the node.
+async fn kill_at(mut server: Server, line: &str) {
+    eventually("the node logs the step", async || {
+        assert!(server.runs(), "{}", server.log());
+        seen(server.log().contains(line), server.log())
+    })
+    .await;
+    server.kill().await;
+}
+
+/// Formats 12 to 14 have one step of their own, which replaces the file `identity`. The indexes and the even ring
+/// follow while the node serves. The unit tests of the store kill it after each page of an index, and at each step of
+/// format 1.
+async fn is_migrated_through_kills_and_with_a_member_down(release: &'static str, network: &str) {
+    let (_turn, _room) = (heavy_turn().await, room_for(3).await);
+    let claim = async || TcpListener::bind(format!("{network}.9:{PORT}")).map_err(|error| error.to_string());
+    let _claim = eventually("no other test uses the addresses", claim).await;
+    let fixture = Fixture::unpack(release, "cluster.tar.gz");
+    let addresses = [1, 2, 3].map(|node| format!("{network}.{node}:{PORT}"));
+    let seeds = addresses.join(",");
+
+    // n1 was killed while it wrote the new identity. It is killed again after that step, and n2 after its indexes.
+    fs::write(fixture.path("n1/identity.new"), "{\n  \"format\": 1").expect("writable");
+    kill_at(fixture.spawn("n1"), "the data directory is migrated").await;
+    kill_at(fixture.spawn("n2"), "the name index is complete").await;
+
+    let two = fixture.start(&addresses[..2], "linearizable").await;
+    run(&["cas", "migrated", "--expect", "absent", "--set", "yes", "--cluster", &seeds]).await.exits(0);
+    run(&["node", "heal-after", "--cluster", &seeds]).await.exits(0).says("30m");
+    assert!(!fs::read_to_string(fixture.path("n3/identity")).expect("readable").contains("\"format\": 16,"));
+    for server in two {
+        server.kill().await;
+    }
+
+    let _servers = fixture.start(&addresses, "all").await;
+    let client = quorate_client::Client::builder().seeds(&seeds).operator().connect().await.expect("all are up");
+    eventually("the members agree on the even ring", async || {
+        let layout = client.layout_of(quorate_client::NodeId(1)).await.map_err(|error| error.to_string())?;
+        seen(layout.is_some_and(|layout| layout.evened().is_none()), "it is not even".to_owned())
+    })
+    .await;
+    run(&["del", "migrated", "--cluster", &seeds]).await.exits(0);
+    for expected in fixture.expected().iter().filter(|expected| expected["in_backup"] == true) {
+        verify(&fixture, &seeds, expected).await;
+    }
+}
+
+#[tokio::test]
+async fn a_migration_of_formats_12_to_14_survives_kills_and_a_member_that_is_down() {
+    for (release, network) in [("81f9de0", "127.81.12"), ("fe43e6c", "127.81.13"), ("4fd0f34", "127.81.14")] {
+        is_migrated_through_kills_and_with_a_member_down(release, network).await;
+    }
+}
+
+#[tokio::test]
+async fn an_old_directory_of_another_node_is_not_migrated() {
+    let fixture = Fixture::unpack("4fd0f34", "cluster.tar.gz");
+    let identity = || fs::read_to_string(fixture.path("n2/identity")).expect("readable");
+    let (before, data_dir) = (identity(), format!("node.data_dir={:?}", fixture.path("n2")));
+    let free = TcpListener::bind("127.81.98.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
+    let start =
+        ["server", "--config", &fixture.path("n1.toml"), "--set", &data_dir, "--set", &format!("node.listen={free}")];
+    run(&start).await.exits(1).says("n2");
+    assert_eq!(identity(), before);
 }

@@ -8,18 +8,15 @@ use super::tree::Violation;
 
 const PAGE: &str = "docs/manual/upgrade.md";
 
-fn row((since, missed): &(ProtocolVersion, &str)) -> String {
-    let releases = match since.0 - ProtocolVersion::V19.0 {
-        0 => "0.1.0".to_owned(),
-        patch => format!("0.1.{patch} or older"),
-    };
-    format!("| {releases} | not finalised | {missed} |")
+fn row((_, missed): &(ProtocolVersion, &str)) -> String {
+    format!("| not finalised | {missed} |")
 }
 
 /// The rows that the page lacks, and those that no gate has.
 pub(crate) fn unlisted(page: &str) -> Vec<Violation> {
     let wanted = BTreeSet::from_iter(ProtocolVersion::MISSED_BEFORE.iter().map(row));
-    let found = BTreeSet::from_iter(page.lines().filter(|line| line.contains("| not finalised |")).map(str::to_owned));
+    let found =
+        BTreeSet::from_iter(page.lines().filter(|line| line.starts_with("| not finalised |")).map(str::to_owned));
     let lacking = wanted.difference(&found).map(|row| format!("lacks this row: {row}"));
     let stray = found.difference(&wanted).map(|row| format!("has a row that is not in features.rs: {row}"));
     lacking.chain(stray).map(|says| Violation::of(PAGE, says)).collect()
@@ -29,5 +26,5 @@ pub(crate) fn unlisted(page: &str) -> Vec<Violation> {
 fn a_changed_row_is_found() {
     let page = Vec::from_iter(ProtocolVersion::MISSED_BEFORE.iter().map(row)).join("\n");
     assert_eq!(unlisted(&page).len(), 0);
-    assert_eq!(unlisted(&page.replace("no regions", "regions")).len(), 2);
+    assert_eq!(unlisted(&page.replace("never expire", "expire")).len(), 2);
 }

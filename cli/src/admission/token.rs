@@ -19,8 +19,6 @@ const OLDEST: &str = "oldest";
 
 #[derive(Debug, thiserror::Error)]
 enum TokenError {
-    #[error("tokens can expire only after `quorate upgrade finalize`")]
-    NoExpiry,
     #[error(
         "a user may have {TOKENS_MAX} tokens at most. `quorate user tokens {0}` lists those of {0}, and `quorate user \
          revoke {0} --only ID` ends one"
@@ -52,9 +50,6 @@ pub(super) async fn make(
     lifetime: Option<Duration>,
     output: Output,
 ) -> Result<(), CliError> {
-    if lifetime.is_some() && !before.version().has_expiring_tokens() {
-        return Err(CliError::usage(TokenError::NoExpiry));
-    }
     let (secret, now_s) = (format!("{name}.{}", random_digits()), now_s(client));
     let stored = token::stored(&secret, lifetime.map(|it| now_s + it.as_secs()));
     let is_kept = |known: &Digest| *known != stored && !token::has_expired(known, now_s);

@@ -97,8 +97,7 @@ fn awaited(layout: &Layout) -> impl Iterator<Item = NodeId> {
 
 /// Asks a node for its `tls.trust_users_for`, which earlier releases lack. None unless the node admits this command.
 async fn trust_period(client: &Client, node: NodeId) -> Option<Option<Duration>> {
-    let Some(told) = client.diagnostics_of(node).await.ok()? else { return Some(None) };
-    let told = told.ok()?;
+    let told = client.diagnostics_of(node).await.ok()?.ok()?;
     Some(Tls::trust_users_for_in(&told.reloaded.unwrap_or(told.settings)))
 }
 

@@ -38,7 +38,7 @@ impl Audit {
 
     async fn write(&self, client: &Client, is_done: bool) -> bool {
         for node in client.nodes() {
-            if matches!(client.audit_restore(node, &self.what, is_done).await, Ok(true)) {
+            if client.audit_restore(node, &self.what, is_done).await.is_ok() {
                 return true;
             }
         }

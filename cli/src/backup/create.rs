@@ -1,4 +1,4 @@
-//! Making a backup: from a cluster snapshot, or by a scan while the cluster is at version 18.
+//! Making a backup: from a snapshot of the cluster.
 //!
 //! *Upon a failure of the cluster*: take a new snapshot through another node, and make another [`pass`]. *Upon some
 //! buckets having no majority in the end*: back up the other buckets. *Upon damage in the backups that the new backup
@@ -9,12 +9,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytesize::ByteSize;
 use clap::Args;
-use futures::TryStreamExt;
 use futures::future::OptionFuture;
-use quorate_backup::layers::{self, Reader, Sum};
+use quorate_backup::layers::Sum;
 use quorate_backup::pass::{self, Interrupted, Source};
 use quorate_backup::{Archive, ArchiveError, FORMAT, Manifest, compaction};
-use quorate_client::{Client, Outline, Reason};
+use quorate_client::{Client, Reason};
 use quorate_protocol::BucketProperties;
 use quorate_protocol::api::snapshot::HOLD_MICROS_MAX;
 use quorate_protocol::membership::layout::{Layout, Regions};
@@ -22,8 +21,8 @@ use quorate_protocol::{BucketName, Level};
 use quorate_ring::NodeId;
 use tokio::time::sleep;
 
+use super::BackupError;
 use super::snapshot::Snapshot;
-use super::{BackupError, scan};
 use crate::args::globals::{Globals, connect, operator};
 use crate::args::{numbers, one_of};
 use crate::error::CliError;
@@ -76,10 +75,6 @@ pub(super) async fn run(archive: &Archive, how: &How, globals: &Globals) -> Resu
 async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifest, CliError> {
     let manager = operator(globals).await?;
     let (node, layout) = newest(&manager).await?;
-    // From version 21 on, the right backup:* is enough. Its holder sees the users only in a snapshot.
-    if !layout.version().has_backup_right() && layout.access().users.is_empty() {
-        return Err(BackupError::NoRight.into());
-    }
     let mut patient = globals.clone();
     patient.timeout.get_or_insert(CALL_WITHIN);
     let client = connect(&patient, None).await?;
@@ -103,32 +98,17 @@ async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifes
     if let Some(base) = &mut base {
         compaction::run(archive, base, number).await?;
     }
-    let manifest = if !layout.version().has_snapshots() {
-        let Some(scanned) =
-            by_scan(archive, &client, empty(archive, &client, &layout, number), base, how.level).await?
-        else {
-            if !newest(&operator(globals).await?).await?.1.version().has_snapshots() {
-                return Err(CliError::usage(Reason::NoCollection));
-            }
-            output::note("the cluster has left version 18 meanwhile: the backup begins again");
-            return Box::pin(make(archive, how, globals)).await;
-        };
-        scanned
-    } else {
-        let draft =
-            archive.draft(number).await?.filter(has_same_key).filter(|draft| !how.full || draft.needs().is_empty());
-        let made =
-            by_snapshots(archive, (&client, &manager, node), number, draft.into_iter().chain(base).collect(), how)
-                .await;
-        if matches!(made, Err(Interrupted::Archive(ArchiveError::Damaged { .. } | ArchiveError::DamagedIndex { .. }))) {
-            archive.remove_draft(number).await;
-        }
-        made.map_err(|interrupted| match interrupted {
-            Interrupted::Cluster(error) if is_denied(&error) => BackupError::NoRight.into(),
-            Interrupted::Cluster(error) => CliError::from(error),
-            Interrupted::Archive(error) => error.into(),
-        })?
-    };
+    let draft = archive.draft(number).await?.filter(has_same_key).filter(|draft| !how.full || draft.needs().is_empty());
+    let made =
+        by_snapshots(archive, (&client, &manager, node), number, draft.into_iter().chain(base).collect(), how).await;
+    if matches!(made, Err(Interrupted::Archive(ArchiveError::Damaged { .. } | ArchiveError::DamagedIndex { .. }))) {
+        archive.remove_draft(number).await;
+    }
+    let manifest = made.map_err(|interrupted| match interrupted {
+        Interrupted::Cluster(error) if is_denied(&error) => BackupError::NoRight.into(),
+        Interrupted::Cluster(error) => CliError::from(error),
+        Interrupted::Archive(error) => error.into(),
+    })?;
     archive.add(&manifest).await?;
     archive.remove_draft(number).await;
     Ok(archive.manifest(number).await?)
@@ -169,31 +149,6 @@ fn empty(archive: &Archive, client: &Client, layout: &Layout, number: u32) -> Ma
         fetched_keys: 0,
         missing: Vec::new(),
     }
-}
-
-/// Makes a backup by scanning all keys. Returns `None` if the scan meets the outline of a large collection.
-async fn by_scan(
-    archive: &Archive,
-    client: &Client,
-    empty: Manifest,
-    base: Option<Manifest>,
-    level: Level,
-) -> Result<Option<Manifest>, CliError> {
-    output::note(
-        "the cluster is at version 18: this backup reads all keys, at no set rate, and is not of one instant; it may \
-         hold part of a transaction or of a log. Backups after `quorate upgrade finalize` do not",
-    );
-    let (mut layers, now) =
-        (base.map(|it| it.layers).unwrap_or_default(), scan::all(client, &empty.buckets, b"", level));
-    let mut has_outline = false;
-    let now = now.inspect_ok(|entry| has_outline |= entry.values.iter().any(|value| Outline::of(value).is_some()));
-    let (before, mut display) = (Reader::new(archive, &layers), Display::new("keys", None));
-    let (layer, sum) = layers::write(archive, empty.number, before, now, &mut |keys| display.at(keys, "")).await?;
-    display.end();
-    layers.push(layer);
-    let manifest = Manifest { sum, layers, fetched_keys: sum.keys, ..empty };
-    super::verify(archive, &manifest).await?;
-    Ok((!has_outline).then_some(manifest))
 }
 
 /// Builds on the first of `bases` that is of this cluster.
@@ -249,7 +204,7 @@ async fn by_snapshots(
 /// Returns the buckets of which some partition has no majority. Returns `None` unless a backup can do without those
 /// buckets.
 async fn unavailable_buckets(client: &Client) -> Option<Vec<BucketName>> {
-    let (_, layout) = newest(client).await.ok().filter(|(_, it)| it.version().spares_lost_buckets())?;
+    let (_, layout) = newest(client).await.ok()?;
     let down = not_serving(client, &layout).await;
     let unavailable = layout.buckets().values().filter(|bucket| !layout.loss(bucket, &down).most.is_empty());
     let names = Vec::from_iter(unavailable.map(|bucket| bucket.name.clone()));

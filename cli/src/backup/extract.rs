@@ -224,7 +224,7 @@ pub(super) async fn run(
             let wanted = LayoutChange::WantCopies { bucket: into.clone(), copies: source.replicas };
             layout::change_if_needed(&manager, key.as_ref(), created, wanted).await?;
             let kept = manifest.feeds.iter().find(|(bucket, _)| bucket == name);
-            if let Some(feed) = kept.and_then(|(_, keep_ms)| restore::feed_of(into, *keep_ms, &layout)) {
+            if let Some(feed) = kept.map(|(_, keep_ms)| crate::membership::bucket::feed_change(into, *keep_ms)) {
                 change(feed).await?;
             }
             client.refresh().await;
@@ -241,15 +241,15 @@ pub(super) async fn run(
         let undo = missing::Undo { mode, backup: manifest.number, is_named: !extract.key.is_empty() };
         (missing::restore(&restore::putter(&client, &targets[0]), records, &pick, undo).await?, None)
     } else {
-        (count, Some(restore::write(&client, records, pick, &targets, (again, layout.version())).await?))
+        (count, Some(restore::write(&client, records, pick, &targets, again).await?))
     };
     if existing.is_none() && targets[0].siblings_max != source.siblings_max {
         let created = BucketProperties { siblings_max: source.siblings_max, ..targets[0].clone() };
         change(LayoutChange::SetBucket(created)).await?;
     }
-    let Some((written, left_out)) = written else { return Ok(count) };
+    let Some(written) = written else { return Ok(count) };
     restore::read_back(&client, &targets, into_prefix.as_bytes(), written).await?;
-    if left_out.is_empty() { Ok(count) } else { Err(BackupError::LeftOut(left_out.join(", ")).into()) }
+    Ok(count)
 }
 
 /// The bucket `into` as a copy of `source`, with room for keys that have `values_max` siblings.

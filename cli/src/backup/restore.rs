@@ -17,11 +17,10 @@ use quorate_backup::layers::{Entry, Reader, Sum};
 use quorate_backup::{Archive, Manifest};
 use quorate_client::{Bucket, Client, Error, Expect, Sibling};
 use quorate_protocol::admission::users::{Access, AccessChange, UserName};
-use quorate_protocol::api::validate::check_body;
 use quorate_protocol::limits::SIBLINGS_MAX;
 use quorate_protocol::membership::layout::{BucketSpec, Layout, LayoutChange};
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{Body, BucketId, BucketName, BucketProperties, Level, ProtocolVersion};
+use quorate_protocol::{Body, BucketId, BucketProperties, Level};
 use quorate_ring::{Copies, RingEpoch};
 use quorate_rpc::proof::PeerKey;
 use tokio::task::JoinSet;
@@ -85,7 +84,7 @@ pub(super) async fn run(
     let buckets = manifest.buckets.iter().map(|bucket| fitted(manifest.regions.spec(bucket), &layout));
     let buckets = buckets.collect::<Result<Vec<_>, _>>()?;
     super::verify(archive, manifest).await?;
-    let access = fitted_access(manifest, &layout);
+    let access = manifest.whole_access();
     if again && !overwrite {
         let begun = Vec::from_iter(manifest.buckets.iter().filter_map(|it| layout.buckets().get(&it.id)).cloned());
         resume::check_access(layout.access(), &access)?;
@@ -110,9 +109,10 @@ pub(super) async fn run(
     }
     client.refresh().await;
     let source = (Reader::new(archive, &manifest.layers), manifest.sum.keys);
-    let (written, left_out) = write(&client, source, Some, &opened, (again, layout.version())).await?;
+    let written = write(&client, source, Some, &opened, again).await?;
     read_back(&client, &opened, b"", written).await?;
-    for feed in manifest.feeds.iter().filter_map(|(bucket, keep_ms)| feed_of(bucket, *keep_ms, &layout)) {
+    for feed in manifest.feeds.iter().map(|(bucket, keep_ms)| crate::membership::bucket::feed_change(bucket, *keep_ms))
+    {
         change(feed).await?;
     }
     for (bucket, saved) in buckets.into_iter().zip(&manifest.buckets) {
@@ -123,7 +123,7 @@ pub(super) async fn run(
     for access in access_changes(&access) {
         change(LayoutChange::Access(access)).await?;
     }
-    if left_out.is_empty() { Ok(()) } else { Err(BackupError::LeftOut(left_out.join(", ")).into()) }
+    Ok(())
 }
 
 /// Returns the layout change by which a restored bucket wants the copies of the backup, or those that it wanted in the
@@ -131,15 +131,6 @@ pub(super) async fn run(
 fn wanted_copies(saved: &BucketProperties, before: &Layout) -> LayoutChange {
     let known = before.buckets().get(&saved.id).map_or(0, |known| before.wanted_copies(known));
     LayoutChange::WantCopies { bucket: saved.name.clone(), copies: saved.replicas.max(known) }
-}
-
-/// Returns the layout change that gives a restored bucket its change feed, if the cluster can have feeds.
-pub(super) fn feed_of(bucket: &BucketName, keep_ms: u64, layout: &Layout) -> Option<LayoutChange> {
-    if !layout.version().has_feeds() {
-        note(format_args!("bucket {bucket} gets no change feed: that needs `quorate upgrade finalize`"));
-        return None;
-    }
-    Some(crate::membership::bucket::feed_change(bucket, keep_ms))
 }
 
 async fn check_cluster(client: &Client, layout: &Layout, manifest: &Manifest, again: bool) -> Result<(), CliError> {
@@ -172,10 +163,6 @@ pub(super) fn fitted(mut bucket: BucketSpec, layout: &Layout) -> Result<BucketSp
         note(format_args!(
             "bucket {name} keeps the replicas that it has here: too few nodes for {copies} of the backup"
         ));
-    }
-    if bucket.level().since() > layout.version() {
-        note(format_args!("bucket {name} gets the level quorum: {} needs `quorate upgrade finalize`", bucket.level()));
-        bucket.set_level(Level::Quorum);
     }
     bucket.copies = bucket.copies.or_else(|| regions.copies.get(&id).cloned());
     let replicas = replicas.max(layout.buckets().get(&id).map_or(0, |known| known.replicas));
@@ -223,27 +210,21 @@ pub(super) async fn write(
     (mut reader, keys): (Reader, u64),
     pick: impl Fn(Entry) -> Option<Entry>,
     buckets: &[BucketProperties],
-    (again, version): (bool, ProtocolVersion),
-) -> Result<(Written, Vec<String>), CliError> {
+    again: bool,
+) -> Result<Written, CliError> {
     let putters = BTreeMap::from_iter(buckets.iter().map(|it| (it.id, putter(client, it))));
-    let (mut written, mut batches, mut count, mut left_out) = (Written::default(), JoinSet::new(), 0, Vec::new());
+    let (mut written, mut batches, mut count) = (Written::default(), JoinSet::new(), 0);
     let (mut display, mut next) = (Display::new("keys restored", Some(keys)), reader.find_map(&pick).await?);
     while let Some(bucket) = next.as_ref().map(|entry| entry.name.0) {
         let (mut records, mut bytes) = (Vec::new(), 0);
-        while let Some(mut entry) =
+        while let Some(entry) =
             next.take_if(|it| it.name.0 == bucket && records.len() < BATCH_RECORDS && bytes < BATCH_BYTES)
         {
             next = reader.find_map(&pick).await?;
-            if version.has_pages() && entry.values.iter().any(collections::is_large) {
+            if entry.values.iter().any(collections::is_large) {
                 collections::restore(&reader.archive, &putters[&bucket], &entry).await?;
                 count += u64::from(written.large.insert((bucket, entry.name.2)));
                 continue;
-            }
-            if entry.values.extract_if(.., |value| check_body(value).is_err()).count() > 0 {
-                left_out.push(format!("{}/{}", putters[&bucket].bucket, entry.name.2.escape_ascii()));
-                if entry.values.is_empty() {
-                    continue;
-                }
             }
             written.sum.add(&lasting(entry.clone()));
             bytes += entry.values.iter().filter_map(Body::value).map(Bytes::len).sum::<usize>();
@@ -270,7 +251,7 @@ pub(super) async fn write(
         display.at(count, "");
     }
     display.end();
-    Ok((written, left_out))
+    Ok(written)
 }
 
 /// Writes a record into a bucket that refuses blind writes.
@@ -321,17 +302,6 @@ async fn still_to_write(putter: &Putter, records: Vec<Record>) -> Vec<Record> {
 fn lasting(mut entry: Entry) -> Entry {
     entry.values.retain(|value| value.expires_ms().is_none());
     entry
-}
-
-/// The users and quotas as this cluster can keep them.
-fn fitted_access(manifest: &Manifest, layout: &Layout) -> Access {
-    if layout.version().has_backup_right() {
-        return manifest.whole_access();
-    }
-    for name in &manifest.backup_users {
-        note(format_args!("user {name} does not get the right backup:*: that needs `quorate upgrade finalize`"));
-    }
-    manifest.access.clone()
 }
 
 /// Returns the changes that recreate the quotas and users of a backup. The user `admin` keeps the password of the new

@@ -315,7 +315,6 @@ async fn readmit(client: &Client, node: NodeId, secret: &Secret, output: Output)
     let rebuild = |layout: &Layout| {
         let address = layout.members().get(&node).map(|site| site.address.clone()).unwrap_or_default();
         match layout.is_going(node) && layout.is_given_up(node) {
-            true if !layout.version().lets_ids_return() => Err(MemberRefusal::WasMember { node }.into()),
             true => Ok(LayoutChange::Rebuild(Rebuild { node, address, claim: rand::random() })),
             false if layout.is_given_up(node) && layout.generation(node) == Default::default() => {
                 Err(MemberRefusal::NoMember { node }.into())

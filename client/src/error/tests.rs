@@ -176,3 +176,9 @@ fn too_many_siblings_bring_the_context_that_resolves_them() {
 fn errors_are_small() {
     assert!(size_of::<Error>() <= 64, "{}", size_of::<Error>());
 }
+
+#[test]
+fn a_request_of_a_later_version_names_the_upgrade() {
+    let error = failed(Verb::Put, Failure::refused(quorate_protocol::api::since::TOO_OLD)).or_needs_upgrade();
+    assert!(error.to_string().contains("needs an upgraded cluster"), "{error}");
+}

@@ -201,9 +201,8 @@ impl Request for Writes {
         Self(self.0.iter().map(|write| write.sent_as(attempt, begin_by, micros_left)).collect())
     }
 
-    async fn call(mut self, channel: &Channel, left: Duration) -> Result<Result<Self::Reply, Failure>, RpcError> {
+    async fn call(self, channel: &Channel, left: Duration) -> Result<Result<Self::Reply, Failure>, RpcError> {
         let count = self.0.len();
-        self.0.iter_mut().for_each(|write| channel.adapt(&mut write.level));
         match channel.calls.write_many(call_context(left), self).await? {
             // The number of answers is wrong, so the client cannot match the answers to the writes.
             Ok(answers) if answers.len() != count => Err(RpcError::Shutdown),

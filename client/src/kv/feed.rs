@@ -313,15 +313,7 @@ impl Request for NextPage {
     }
 
     async fn call(self, channel: &Channel, left: Duration) -> CallResult<Self::Reply> {
-        // A cluster with a node below version 20 has no feeds.
-        if !channel.version.has_feeds() {
-            Ok(Ok(None))
-        } else if !channel.version.has_witnesses() {
-            let page = channel.calls.feed(call_context(left), self.0).await?;
-            Ok(page.map(|page| page.map(|page| (page, Freshness::default()))))
-        } else {
-            channel.calls.feed_dated(call_context(left), self.0, self.1).await
-        }
+        channel.calls.feed_dated(call_context(left), self.0, self.1).await
     }
 
     fn receipt(_: &Self::Reply) -> Option<&Receipt> {

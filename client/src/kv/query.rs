@@ -16,13 +16,11 @@ use quorate_protocol::api::failure::{Excess, Failure, Reason, Receipt};
 use quorate_protocol::api::validate::check_commands;
 use quorate_protocol::client::retry::Nature;
 use quorate_protocol::limits::{QUERY_NAMES_MAX, STEPS_MAX};
-use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::version::siblings::Writer;
-use quorate_protocol::{Access, Attempt, Level, Siblings};
+use quorate_protocol::{Access, Attempt, Level};
 use quorate_ring::NodeId;
-use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Paging, QueryReply, QueryRequest, ReadReply, ReadRequest};
+use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Paging, QueryReply, QueryRequest, ReadRequest};
 use tarpc::client::RpcError;
 use tokio::task::AbortHandle;
 
@@ -228,14 +226,6 @@ fn check_steps(steps: &[Step]) -> Result<(), Reason> {
     })
 }
 
-/// Answers from the whole value of a key.
-fn answer_here(read: ReadReply, steps: &[Step]) -> QueryReply {
-    let version = read.siblings.last().map_or_else(Siblings::empty, |newest| {
-        Siblings::empty().replaced(&newest.body(), Writer::new(newest.dot, newest.hlc, None))
-    });
-    QueryReply { read, answers: version.try_out(steps, usize::MAX, &Pager::none()), pin: None }
-}
-
 impl Request for QueryRequest {
     /// The reply is `None` if the pinned version is gone. That counts as an answer, because no retry helps.
     type Reply = Option<QueryReply>;
@@ -253,9 +243,6 @@ impl Request for QueryRequest {
     }
 
     async fn call(self, channel: &Channel, left: Duration) -> CallResult<Self::Reply> {
-        if !channel.version.has_pages() {
-            return Ok(self.read.call(channel, left).await?.map(|read| Some(answer_here(read, &self.steps))));
-        }
         let is_pinned = matches!(self.paging, Paging::Next(_));
         match Self::answer(channel.direct.send(left, self.message()).await?).ok_or(RpcError::Shutdown)? {
             Err(failure) if is_pinned && failure.reason == (Reason::Refused { refusal: Refusal::Expired }) => {
@@ -265,8 +252,8 @@ impl Request for QueryRequest {
         }
     }
 
-    fn may_hedge(&self, level: Level, inner: &crate::client::Inner) -> bool {
-        self.read.may_hedge(level, inner)
+    fn may_hedge(&self, level: Level) -> bool {
+        self.read.may_hedge(level)
     }
 
     fn receipt(reply: &Self::Reply) -> Option<&Receipt> {

@@ -23,9 +23,8 @@ use futures::FutureExt;
 use futures::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use quorate_protocol::api::failure::{Outcome, Reason, Receipt};
 use quorate_protocol::api::range::{Order, Range};
-use quorate_protocol::api::since::TOO_OLD;
 use quorate_protocol::client::retry::Nature;
-use quorate_protocol::{Access, Attempt, Level, ProtocolVersion};
+use quorate_protocol::{Access, Attempt, Level};
 use quorate_ring::PartitionId;
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ScanReply, ScanRequest, ScannedKey, ScannedValue};
 use tarpc::client::RpcError;
@@ -93,7 +92,7 @@ impl Scan<Read> {
     }
 
     /// Makes the scan read undecided keys at `linearizable`, and repair no other keys. At `quorum` or `all` the scan
-    /// then finds every acknowledged linearizable write, also in a cluster of version 18. This costs far less than a
+    /// then finds every acknowledged linearizable write. This costs far less than a
     /// scan at `linearizable`.
     pub fn finishing(mut self) -> Self {
         self.finishes = true;
@@ -311,12 +310,7 @@ impl<T: Send + 'static> Scan<T> {
         let of_one = self.partition.or_else(|| partitions.of_prefix(&self.range.prefix));
         let partition = of_one.unwrap_or_else(|| partitions.of_key(from));
         let page = inner.run(&request, (&snapshot, &info), partition, settings.via, budget).await;
-        page.map_err(|ended| match ended.into_error(operation(level), budget) {
-            error if self.range.has_end() && error.reason() == Some(&TOO_OLD) => {
-                Error::NeedsUpgrade { operation: operation(level) }
-            }
-            error => error,
-        })
+        page.map_err(|ended| ended.into_error(operation(level), budget))
     }
 }
 
@@ -364,8 +358,7 @@ impl Request for ScanRequest {
         Self { micros_left, ..self.clone() }
     }
 
-    fn call(mut self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ScanReply>> + Send {
-        channel.adapt(&mut self.level);
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ScanReply>> + Send {
         let request = match self.range.has_end() {
             true => KeyValueRequest::ScanTo { end: self.range.end.clone(), request: self },
             false => KeyValueRequest::Scan { request: self },
@@ -374,10 +367,6 @@ impl Request for ScanRequest {
             KeyValueResponse::Scan(answer) | KeyValueResponse::ScanTo(answer) => Ok(answer),
             _ => Err(RpcError::Shutdown),
         })
-    }
-
-    fn check_version(&self, version: ProtocolVersion) -> Result<(), Reason> {
-        if self.range.has_end() && !version.has_range_ends() { Err(TOO_OLD) } else { Ok(()) }
     }
 
     fn receipt(reply: &ScanReply) -> Option<&Receipt> {

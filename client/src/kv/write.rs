@@ -1,7 +1,6 @@
 //! Writes: putting and deleting one key.
 
 use std::future::IntoFuture;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -258,9 +257,6 @@ impl Write {
         };
         let mutated = target.mutate(*verb, (snapshot, info), budget, request).await?;
         let reply = &mutated.reply;
-        if reply.dot.is_some_and(|dot| dot.is_announced()) {
-            target.inner.announces.store(true, Ordering::Relaxed);
-        }
         if let Some(guard) = guard {
             let seen = reply.session.clone().unwrap_or_else(|| reply.context.clone());
             guard.remember(seen, body.value().is_some() || command.is_some());

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::TryFutureExt;
 use futures::future::Either;
-use quorate_protocol::ProtocolVersion;
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Local};
 use quorate_rpc::trace::TraceParent;
 use tarpc::client::stub::Stub;
@@ -17,7 +16,7 @@ use crate::net::link::call_context;
 /// The transport of calls: a connection to a remote node, or the node in this process.
 #[derive(Clone, Debug)]
 pub(crate) enum Calls {
-    Remote(Channel<KeyValueRequest, KeyValueResponse>, ProtocolVersion),
+    Remote(Channel<KeyValueRequest, KeyValueResponse>),
     Local(Arc<dyn Local>),
 }
 
@@ -29,9 +28,7 @@ impl Calls {
         request: KeyValueRequest,
     ) -> impl Future<Output = Result<KeyValueResponse, RpcError>> + Send {
         match self {
-            Self::Remote(channel, version) => {
-                Either::Left(Box::pin(channel.call(call_context(left), traced(request, *version))))
-            }
+            Self::Remote(channel) => Either::Left(Box::pin(channel.call(call_context(left), traced(request)))),
             Self::Local(node) => Either::Right(node.call(request).map_err(RpcError::Server)),
         }
     }
@@ -43,12 +40,12 @@ impl Stub for Calls {
 
     async fn call(&self, context: Context, request: KeyValueRequest) -> Result<KeyValueResponse, RpcError> {
         match self {
-            Self::Remote(channel, version) => channel.call(context, traced(request, *version)).await,
+            Self::Remote(channel) => channel.call(context, traced(request)).await,
             Self::Local(node) => node.call(request).await.map_err(RpcError::Server),
         }
     }
 }
 
-fn traced(request: KeyValueRequest, version: ProtocolVersion) -> KeyValueRequest {
-    TraceParent::current().filter(|_| version.has_traces()).into_iter().fold(request, KeyValueRequest::traced)
+fn traced(request: KeyValueRequest) -> KeyValueRequest {
+    TraceParent::current().into_iter().fold(request, KeyValueRequest::traced)
 }

@@ -56,10 +56,7 @@ impl Conditions {
     }
 }
 
-/// Asks a node for its report. A node of an earlier release has none.
+/// Asks a node for its report.
 pub(crate) async fn ask(channel: &Channel, within: Duration) -> Option<LinkReport> {
-    if !channel.version.has_node_reports() {
-        return None;
-    }
     timeout(within, channel.calls.links(call_context(within))).await.ok()?.ok()
 }

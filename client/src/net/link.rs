@@ -23,7 +23,7 @@ use quorate_protocol::api::failure::Micros;
 use quorate_protocol::client::hedging::Verdict;
 use quorate_protocol::membership::layout::Regions;
 use quorate_protocol::membership::remote_clock::RemoteClock;
-use quorate_protocol::{Level, ProtocolVersion, Tick};
+use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{self, DialError, Hello, HelloError, HelloRefusal, Welcome, Welcomed};
 use quorate_rpc::kv::{IN_FLIGHT_MAX, KeyValueClient, Topology};
@@ -173,7 +173,7 @@ impl Channel {
         config.max_in_flight_requests = IN_FLIGHT_MAX;
         config.pending_request_buffer = WAITING_MAX;
         let started = tarpc::client::new(config, transport::framed(stream));
-        let channel = Self { version, ..Self::new(Calls::Remote(started.client, version), tick, settings.clock) };
+        let channel = Self { version, ..Self::new(Calls::Remote(started.client), tick, settings.clock) };
         let closes = ClosesOnDrop(Arc::clone(&channel.open));
         let (dispatch, network) = (started.dispatch, Arc::clone(&settings.network));
         tokio::spawn(async move {
@@ -205,19 +205,9 @@ impl Channel {
         }
     }
 
-    /// Puts a level into the form that the node can read.
-    pub(crate) fn adapt(&self, level: &mut Option<Level>) {
-        *level = level.map(|level| level.for_version(self.version));
-    }
-
     /// Asks the node for all that routing needs.
     pub(crate) async fn topology(&self, within: Duration) -> Result<(Topology, Regions), RpcError> {
-        let regions = async {
-            match self.version {
-                ProtocolVersion::V18 => Ok(Regions::default()),
-                _ => self.calls.regions(call_context(within)).await,
-            }
-        };
+        let regions = self.calls.regions(call_context(within));
         tokio::try_join!(self.calls.topology(call_context(within)), regions)
     }
 

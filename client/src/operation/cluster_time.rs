@@ -41,9 +41,7 @@ impl ClusterTime {
     /// Asks a node for new bounds. Without an answer, the old ones stay.
     pub(crate) async fn ask(&self, channel: &Channel, within: Duration) {
         let sent = self.clock.now();
-        if channel.version.has_cluster_time()
-            && let Ok(Ok(Some(bounds))) = timeout(within, channel.calls.time(call_context(within))).await
-        {
+        if let Ok(Ok(Some(bounds))) = timeout(within, channel.calls.time(call_context(within))).await {
             self.known.lock().hear((bounds.earliest_ms, bounds.latest_ms), [sent, self.clock.now()]);
         }
     }

@@ -12,7 +12,6 @@
 
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -92,7 +91,7 @@ pub(crate) trait Request: Clone + Send + Sync {
     }
 
     /// Whether a second coordinator can help, in a bucket with this level.
-    fn may_hedge(&self, _: Level, _: &Inner) -> bool {
+    fn may_hedge(&self, _: Level) -> bool {
         false
     }
 
@@ -155,12 +154,11 @@ impl Request for ReadRequest {
         Self { micros_left, ..self.clone() }
     }
 
-    fn call(mut self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ReadReply>> + Send {
-        channel.adapt(&mut self.level);
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ReadReply>> + Send {
         channel.direct.send(left, self.message()).map(|answer| Self::answer(answer?).ok_or(RpcError::Shutdown))
     }
 
-    fn may_hedge(&self, level: Level, _: &Inner) -> bool {
+    fn may_hedge(&self, level: Level) -> bool {
         self.level.unwrap_or(level) != Level::All
     }
 
@@ -189,10 +187,6 @@ impl KeyRequest for WriteRequest {
 
 impl Request for WriteRequest {
     type Reply = WriteReply;
-
-    fn check_version(&self, version: ProtocolVersion) -> Result<(), Reason> {
-        self.edit.iter().try_for_each(|edit| since::check_commands(version, std::slice::from_ref(&edit.command)))
-    }
 
     fn level(&self) -> Option<Level> {
         self.level
@@ -223,13 +217,12 @@ impl Request for WriteRequest {
         self
     }
 
-    fn call(mut self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<WriteReply>> + Send {
-        channel.adapt(&mut self.level);
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<WriteReply>> + Send {
         channel.direct.send(left, self.message()).map(|answer| Self::answer(answer?).ok_or(RpcError::Shutdown))
     }
 
-    fn may_hedge(&self, level: Level, inner: &Inner) -> bool {
-        gains_from_hedge(self, level, inner.announces.load(Ordering::Relaxed))
+    fn may_hedge(&self, level: Level) -> bool {
+        gains_from_hedge(self, level)
     }
 
     fn receipt(reply: &WriteReply) -> Option<&Receipt> {
@@ -272,7 +265,7 @@ impl Request for ChangeRequest {
         })
     }
 
-    fn may_hedge(&self, _: Level, _: &Inner) -> bool {
+    fn may_hedge(&self, _: Level) -> bool {
         true
     }
 
@@ -332,8 +325,7 @@ impl Request for CommitRequest {
     type Reply = CommitReply;
 
     fn check_version(&self, version: ProtocolVersion) -> Result<(), Reason> {
-        self.parts.iter().try_for_each(|it| since::check_ttl(version, &it.part, it.ttl_ms))?;
-        since::check_transaction(version, self.parts.iter().map(|it| &it.key), self.parts.iter().map(|it| &it.part))
+        since::check_transaction(version, self.parts.iter().map(|it| &it.part))
     }
 
     fn timeouts(&self) -> usize {
@@ -361,7 +353,7 @@ impl Request for CommitRequest {
         channel.calls.commit(call_context(left), self)
     }
 
-    fn may_hedge(&self, _: Level, _: &Inner) -> bool {
+    fn may_hedge(&self, _: Level) -> bool {
         self.timeouts() == 1
     }
 
@@ -376,10 +368,6 @@ impl Request for CommitRequest {
 
 impl Request for SettleRequest {
     type Reply = OutcomeReply;
-
-    fn check_version(&self, version: ProtocolVersion) -> Result<(), Reason> {
-        since::check_transaction(version, self.keys.iter(), std::iter::empty())
-    }
 
     fn timeouts(&self) -> usize {
         self.keys.len().div_ceil(KEYS_PER_TIMEOUT)
@@ -468,8 +456,7 @@ pub(crate) async fn drive<R: Request>(
     }
     // A write that must connect first would miss a short start deadline.
     let is_ready = || !request.nature().has_start_deadline() || candidates[0].live().is_some();
-    let is_hedged =
-        inner.link_settings.hedges && candidates.len() > 1 && request.may_hedge(bucket_level, inner) && is_ready();
+    let is_hedged = inner.link_settings.hedges && candidates.len() > 1 && request.may_hedge(bucket_level) && is_ready();
     if is_hedged {
         inner.hedge_budget.lock().earn();
         machine = machine.hedged(candidates[0].health.latency(is_far).lock().interval_micros());

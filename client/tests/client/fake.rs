@@ -25,8 +25,7 @@ use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::version::sealed::{ContextSeal, InvalidContext};
 use quorate_protocol::{
-    Actor, BootId, BucketId, BucketProperties, Context, Dot, KeyEpoch, ProtocolVersion, SealedContext, Siblings,
-    Version,
+    Actor, BootId, BucketId, BucketProperties, Context, Dot, KeyEpoch, SealedContext, Siblings, Version,
 };
 use quorate_ring::{Member, Partitions, RingEpoch, RingSpec};
 use quorate_rpc::hello::{self, HelloRefusal, HelloReply, Welcome};
@@ -90,8 +89,6 @@ struct Shared {
     started: Instant,
     /// How long before a welcome leaves its node has looked at its clock.
     welcome_late_micros: AtomicU64,
-    /// The newest version that the nodes speak.
-    version: Mutex<ProtocolVersion>,
 }
 
 impl Shared {
@@ -149,7 +146,6 @@ impl Cluster {
             confirmed: Mutex::default(),
             started: Instant::now(),
             welcome_late_micros: AtomicU64::new(0),
-            version: Mutex::new(ProtocolVersion::NEWEST),
         };
         let mut cluster = Self { shared: Arc::new(shared), nodes: Vec::new(), seen };
         for id in (1..=count).map(NodeId) {
@@ -183,10 +179,6 @@ impl Cluster {
     /// From now on the nodes look at their clock so long before they welcome a client.
     pub(crate) fn welcome_late(&self, micros: u64) {
         self.shared.welcome_late_micros.store(micros, Ordering::Relaxed);
-    }
-
-    pub(crate) fn speak(&self, version: ProtocolVersion) {
-        *lock(&self.shared.version) = version;
     }
 
     pub(crate) fn addresses(&self) -> String {
@@ -299,7 +291,6 @@ impl Node {
 async fn serve(mut stream: TcpStream, server: Server) {
     transport::prepare(&stream).expect("open");
     let Ok((hello, version)) = hello::receive_hello(&mut stream).await else { return };
-    let version = version.min(*lock(&server.shared.version));
     let cluster = lock(&server.shared.topology).cluster.clone();
     if hello.cluster.is_some_and(|meant| meant != cluster) {
         let refused = HelloReply::Refused(HelloRefusal::OtherCluster { theirs: cluster });

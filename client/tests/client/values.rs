@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_client::{Client, Collection, Context, End, Error, Items, Kind, Level, Outcome, Reason, TypedError};
-use quorate_protocol::ProtocolVersion;
+use quorate_client::{Client, Context, Error, Items, Level, Outcome, Reason, TypedError};
 use quorate_protocol::api::failure::Failure;
 use quorate_rpc::kv::WriteContext;
 
@@ -228,19 +227,4 @@ fn a_program_without_async_does_the_same() {
     let found = std::iter::from_fn(|| reads.next().wait()).filter(Result::is_ok).count();
     assert_eq!(found, 4);
     client.close().wait();
-}
-
-#[tokio::test]
-async fn a_query_to_a_node_of_protocol_18_is_answered_from_the_whole_value() -> Result<(), Error> {
-    let mut cluster = Cluster::start(3).await;
-    cluster.speak(ProtocolVersion::V18);
-    let bucket = cluster.client().await.bucket("default");
-    let board = bucket.sorted_set("k");
-    assert!(board.is_empty().await?);
-    let words = ["bob", "1", "ann", "2"].map(Into::into).to_vec();
-    bucket.write("k", Collection { kind: Kind::SortedSet, words }.body()).await?;
-    assert_eq!((board.len().await?, board.rank(End::Front, "ann").await?), (2, Some(1)));
-    assert_eq!(board.stream().next().await.transpose()?, Some(("ann".into(), 2.0)));
-    assert!(matches!(bucket.hash("k").len().await, Err(Error::Invalid { .. })));
-    Ok(())
 }

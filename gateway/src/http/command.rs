@@ -178,9 +178,7 @@ pub(super) async fn preview(request: ApiRequest, body: axum::body::Body) -> Resu
 /// change.
 pub(super) fn name(request: &ApiRequest, words: &[Bytes]) -> Result<Option<IdempotencyKey>, Problem> {
     let Some(key) = request.head.header::<String>("idempotency-key")? else { return Ok(None) };
-    // Until every node does the same, a repeat must get the id that a node of an earlier release gives it.
-    let goes_by_meaning =
-        key.parse::<OpId>().is_err() && request.gateway().node.layout().version().has_ids_by_meaning();
+    let goes_by_meaning = key.parse::<OpId>().is_err();
     let meaning = || match words {
         [verb, key, tail] if verb.eq_ignore_ascii_case(b"append") => {
             Some(idempotency::words([&b"append"[..], key, tail]))

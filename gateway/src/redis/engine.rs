@@ -12,7 +12,6 @@ mod databases;
 mod locks;
 pub(crate) mod peers;
 mod queue;
-mod recent;
 pub(crate) mod scripts;
 mod workspace;
 
@@ -80,7 +79,6 @@ pub(crate) struct Gateway {
     /// The lock that the gateway holds while it changes the layout.
     changing_layout: tokio::sync::Mutex<()>,
     coalescing: coalescing::Coalescing,
-    pub(crate) recent: recent::Recent,
     /// The last key of each `SCAN` cursor.
     pub(crate) cursors: Cache<u64, Bytes, CURSORS_KEPT>,
     /// The entry name that each cursor of a collection scan stands for, by bucket, key and cursor.
@@ -119,7 +117,6 @@ impl Gateway {
             scripts: scripts::Scripts::new(),
             changing_layout: Default::default(),
             coalescing: Default::default(),
-            recent: recent::Recent::new(!node.layout().version().marks_undecided()),
             cursors: Cache::new(),
             hosts_with_map: Cache::new(),
             key_counts: Cached::default(),

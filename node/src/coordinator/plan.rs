@@ -227,8 +227,7 @@ pub(super) fn gains_from_offer(node: &Node<impl Env>, key: &Key, location: &Loca
     let Location { homes, partition, .. } = location;
     let is_prompt = |peer: &NodeId| *peer != node.me() && node.is_up(*peer) && !stalls::is_late(node, *peer, now);
     let peers_min = if node.nearest_quorum(homes, Needed::majority(homes)) > 0 { 1 } else { 2 };
-    partition.version.has_offers()
-        && partition.role == Role::Home
+    partition.role == Role::Home
         && !node.options().awkward.never_offers
         && homes.iter().filter(is_prompt).count() >= peers_min
         && is_in_memory(node, key.stored())

@@ -95,8 +95,7 @@ impl<E: Env> Node<E> {
     pub fn serve_alone(&self) {
         let (layout, me) = (self.layout(), self.me());
         let is_gone = layout.is_going(me) && layout.is_given_up(me);
-        // An older binary would continue its key epochs after a crash.
-        if layout.version().serves_alone() && !is_gone && !self.identity.was_refused {
+        if !is_gone && !self.identity.was_refused {
             self.identity.update(IdentityCheck::serve_alone);
         }
     }

@@ -176,7 +176,7 @@ async fn compare_with_peers(node: &Node<impl Env>) -> BTreeSet<NodeId> {
     let (layout, missed) = (node.layout(), missed_by(node, node.me()));
     let (mut reached, suspects): (Vec<_>, Vec<_>) =
         layout.active_others(node.me()).into_iter().partition(|peer| reaches_well(node, *peer));
-    if suspects.is_empty() || !layout.version().has_node_reports() {
+    if suspects.is_empty() {
         return BTreeSet::new();
     }
     // Each node asks the peers that follow its own id, so that the questions of a large cluster are spread.

@@ -156,6 +156,9 @@ async fn next_step(node: &Node<impl Env>, round: u64, rest: &mut Rest) -> Option
     if gone.is_some() || !register::is_to_propose(&layout, node.me(), is_up, round) {
         return gone;
     }
+    if let evened @ Some(_) = upgrade::next_step(node, &layout) {
+        return evened;
+    }
     if let healed @ Some(_) = healing::next_step(node, &layout, &mut rest.heal_at).await {
         return healed;
     }

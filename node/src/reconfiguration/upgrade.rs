@@ -61,3 +61,10 @@ pub(crate) async fn mark(node: &Node<impl Env>, version: ProtocolVersion) -> Res
     }
     if version > versions.directory { node.disk.mark_directory(version).await } else { Ok(()) }
 }
+
+/// Returns the step that ends the migration of a layout, if that step is due. It may move keys, so it waits until every
+/// member is up, and thus has this binary.
+pub(super) fn next_step(node: &Node<impl Env>, layout: &Layout) -> Option<Layout> {
+    let is_up = |member| member == node.me() || node.is_up(member);
+    layout.members_to_upgrade().all(is_up).then(|| layout.evened())?
+}

@@ -68,10 +68,9 @@ impl Purger {
         if is_thorough {
             self.thorough_due = began.after(every.saturating_mul(THOROUGH_EVERY));
         }
-        let with_expired = is_thorough || node.disk.directory_version().has_repair_index();
         for (index, part) in node.layout().parts().into_iter().enumerate().skip(first) {
             let counts = node.storage.with_trees(|trees| trees.counts(part.0, part.1));
-            let dead = Dead { expired: with_expired && counts.expiring > 0, popped: is_thorough && counts.deleted > 0 };
+            let dead = Dead { expired: counts.expiring > 0, popped: is_thorough && counts.deleted > 0 };
             let is_worth_it = counts.deleted > 0 || dead.expired;
             if is_worth_it && node.now() >= until {
                 self.left = Some((index, is_thorough));
@@ -339,14 +338,6 @@ pub(crate) async fn retire(
     Ok(answers)
 }
 
-/// This node's purge summary, for a peer.
-pub(crate) fn remembered(node: &Node<impl Env>) -> Result<PurgedKeys, Refusal> {
-    node.serves()?;
-    let purged = node.storage.purged();
-    let parts = purged.parts().map(|part| (part.node, part.boot, part.number, purged.part(part).into()));
-    Ok(PurgedKeys { past: purged.past(), parts: parts.collect() })
-}
-
 /// Returns a page of this node's purge summary, for a peer.
 pub(crate) fn page(
     node: &Node<impl Env>,
@@ -360,10 +351,6 @@ pub(crate) fn page(
 /// Pulls what is new in a peer's purge summary. The summary is pulled before the peer's records, so that values deleted
 /// at the peer do not come back here.
 pub(crate) async fn pull_purged(node: &Node<impl Env>, peer: NodeId) -> Result<(), Interrupted> {
-    if node.peers.get(peer).is_none_or(|peer| !peer.version().min(node.settings.binary).has_purge_pages()) {
-        let TaskResponse::Purged(all) = ask(node, peer, TaskRequest::Purged).await? else { return Err(WRONG_ANSWER) };
-        return merge(node, all).map(drop);
-    }
     let since = lock(&node.purged_marks).get(&peer).copied();
     let (mut first, mut after) = (None, None);
     loop {

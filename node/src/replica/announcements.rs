@@ -158,7 +158,7 @@ pub(super) fn stored_attempts(
         let is_held = |note: &Note| note.write == write && note.is_stored && Some(note.heard_at) > moved_at;
         (queue.forgot_at.max(moved_at), queue.notes.iter().any(is_held))
     };
-    if !partition.version.has_write_traces() || node.options().has(Defect::TracesUnused) {
+    if node.options().has(Defect::TracesUnused) {
         return StoredAttempts { micros: None, has_any: is_noted };
     }
     let is_traced = lock(&node.storage.traces.earlier).has(write, partition.since);

@@ -239,10 +239,7 @@ impl Records {
 pub(crate) fn announces(write: &Mint, level: Level, version: ProtocolVersion, options: Options) -> bool {
     let announces_contexts = version.announces_all() && !options.has(Defect::ContextWriteUnannounced);
     let is_repeatable = write.edit.as_ref().is_none_or(|edit| edit.command.is_repeatable());
-    level.is_strict()
-        && (write.seen == Seen::Blind || announces_contexts)
-        && is_repeatable
-        && version.has_announcements()
+    level.is_strict() && (write.seen == Seen::Blind || announces_contexts) && is_repeatable
 }
 
 fn minter<'a>(node: &'a Node<impl Env>, key: &Key, (role, level): (Role, Level)) -> Result<Minter<'a>, Refusal> {

@@ -1,5 +1,4 @@
-//! Index lookups: reads the records that the [index] names. A part without an index, as
-//! in data format 12, is walked instead.
+//! Index lookups: reads the records that the [index] names. A part whose index is incomplete is walked instead.
 
 use bytes::Bytes;
 use quorate_anti_entropy::index::{self, Span};

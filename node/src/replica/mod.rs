@@ -132,7 +132,7 @@ pub(crate) fn serve_with(
     let request = late.as_ref().unwrap_or(request);
     node.env.observe(Event::Serving(key, request));
     set.version = partition.version;
-    let may_be_ahead = partition.version.has_pages() && delta_of_command(request).is_some();
+    let may_be_ahead = delta_of_command(request).is_some();
     let served = node.with_record_and_pages(key, set, |records, store| {
         let served = records.serve(store, key, request, &terms, &mut notes);
         let view = may_be_ahead.then(|| records.latest(store, key).ok()).flatten().map(|record| record.eventual);

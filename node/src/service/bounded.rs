@@ -82,7 +82,7 @@ pub(super) async fn read(
 fn nearest(node: &Node<impl Env>, key: &Key, placed: &Placed) -> Option<NodeId> {
     let layout = &node.placement.map().layout;
     let may_answer = placed.next.is_none() && layout.feed(key.bucket().id).is_some();
-    (!placed.is_intact(node.me()) && may_answer && layout.version().forwards_bounded_reads()).then_some(())?;
+    (!placed.is_intact(node.me()) && may_answer).then_some(())?;
     let usable = placed.homes.iter().filter(|it| placed.is_intact(*it) && node.is_up(*it));
     preferred(node, usable, node.now()).first().copied()
 }

@@ -103,10 +103,8 @@ impl NodeCall<'_> {
         let administers = |bucket| principal.may(layout, now_s, (Right::Admin, bucket, b""));
         match self {
             Self::Connect | Self::Status | Self::Layout => principal.logged_in(layout, now_s).map(drop),
-            Self::Backup if layout.version().has_backup_right() => {
-                principal.may(layout, now_s, (Right::Backup, None, b""))
-            }
-            Self::Users | Self::Heal | Self::Backup | Self::Restore | Self::Faults => administers(None),
+            Self::Backup => principal.may(layout, now_s, (Right::Backup, None, b"")),
+            Self::Users | Self::Heal | Self::Restore | Self::Faults => administers(None),
             Self::Change(change) => administers(change.bucket()),
         }
     }

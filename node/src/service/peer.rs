@@ -60,7 +60,7 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         TaskRequest::Sums(parts) => sync::sums(node, from, &parts).map(TaskResponse::Sums),
         TaskRequest::Keys(request) => sync::keys(node, request).await.map(TaskResponse::Keys),
         TaskRequest::Versions(bucket, key, after) => sync::versions(node, bucket, &key, after).await,
-        TaskRequest::Purged => tombstones::remembered(node).map(TaskResponse::Purged),
+        TaskRequest::Purged => Err(Refusal::Malformed),
         TaskRequest::PurgedPage(since, after) => tombstones::page(node, since, after).map(TaskResponse::PurgedPage),
         TaskRequest::Copy(part, after) => sync::copy::page(node, part, after).await.map(TaskResponse::Copy),
         TaskRequest::Retire(bucket, keys) => tombstones::retire(node, bucket, &keys).await.map(TaskResponse::Retire),

@@ -17,16 +17,12 @@ use crate::admission::in_flight::{Permit, admit_level, admit_weak, reserve};
 use crate::coordinator::request::{Operation, Request, Response};
 use crate::env::{Detail, Ending, Event, Op};
 use crate::message::{RangeRequest, ReplicaCall};
-use crate::replica::pages::fetch::{whole, whole_within};
+use crate::replica::pages::fetch::whole;
 use crate::service::peer;
 use crate::service::scan::held::Wanted;
 use crate::service::scan::page;
 use crate::service::scan::page::Found;
 use crate::{Env, Node, coordinator};
-
-/// The size limit of a collection for an old client: more than a collection could have in protocol 18, if each of seven
-/// replicas filled it apart from the others.
-const OLD_CLIENT_BYTES_MAX: usize = 8 << 20;
 
 /// Reads one key.
 pub fn read(node: &Node<impl Env>, request: ReadRequest) -> impl Future<Output = Result<ReadReply, Failure>> {
@@ -45,20 +41,6 @@ pub async fn read_observed(
     let mut found = find(node, request).await?;
     found.siblings = whole(node, found.key.stored(), found.siblings, found.deadline).await?;
     observe(&found.siblings);
-    found.reply(node, false)
-}
-
-/// Like [`read`], for a client of protocol 18. That knows no outlines, and reads a collection only as one value.
-///
-/// # Errors
-/// As for [`read_observed`], or the entries do not fit into an answer.
-pub async fn read_without_outline(node: &Node<impl Env>, request: ReadRequest) -> Result<ReadReply, Failure> {
-    let mut found = find(node, request).await?;
-    found.siblings =
-        whole_within(node, found.key.stored(), found.siblings, found.deadline, OLD_CLIENT_BYTES_MAX).await?;
-    if found.siblings.is_paged() {
-        return Err(Reason::state_too_large(found.siblings.collection_bytes(), OLD_CLIENT_BYTES_MAX).into());
-    }
     found.reply(node, false)
 }
 
@@ -230,13 +212,12 @@ pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanRep
     let level = request.level.unwrap_or_else(|| node.placement.default_level(&bucket));
     let deadline = deadline(node, begun, request.micros_left);
     let prefix = range.prefix.clone();
-    let only_names = if layout.version().has_scan_digests() { Wanted::Digests } else { Wanted::Outlines };
     let request = RangeRequest {
         epoch: node.epoch(),
         bucket: keyspace,
         partitions,
         range,
-        wanted: if with_values { Wanted::Values } else { only_names },
+        wanted: if with_values { Wanted::Values } else { Wanted::Digests },
         keys_max,
         bytes_max: None,
     };

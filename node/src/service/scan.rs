@@ -40,9 +40,6 @@ pub async fn page<M>(
 ) -> Result<ScanPage, Failure> {
     node.serves_if(|| !level.is_strict() && !finishes)?;
     request.range.check().map_err(Failure::refused)?;
-    if request.range.has_end() && !node.layout().version().has_range_ends() {
-        return Err(Refusal::Malformed.into());
-    }
     if request.keys_max == 0 {
         return Err(Failure::refused(Reason::LimitOfZero));
     }
@@ -112,14 +109,12 @@ async fn attempt<M>(
     let mut scan = Scan::new(plan, node.now()).map_err(|invalid| Failure::refused(Reason::InvalidLevel(invalid)))?;
     let (mut work, mut effects, mut memory) = (FuturesUnordered::new(), Vec::new(), Vec::new());
     let (mut input, mut reserved) = (ScanInput::Start, Vec::new());
-    let shares_bytes = node.layout().version().has_scan_shares();
     loop {
         scan.step(node.now(), input, &mut effects);
-        for mut effect in effects.drain(..) {
+        for effect in effects.drain(..) {
             match effect {
                 ScanEffect::Finish(answer) => return answer,
-                ScanEffect::Ask { ref mut limit, .. } => {
-                    limit.bytes = if shares_bytes { limit.bytes } else { PAGE_BYTES };
+                ScanEffect::Ask { ref limit, .. } => {
                     memory.push(reserve(limit.bytes)?);
                     reserved.push(limit.bytes);
                 }

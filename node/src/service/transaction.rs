@@ -11,7 +11,6 @@ use quorate_protocol::api::message::{
     Aborted, CommitReply, CommitRequest, KeyPart, KeyReply, OutcomeReply, SettleRequest,
 };
 use quorate_protocol::api::outcome::UnknownWhy;
-use quorate_protocol::api::since;
 use quorate_protocol::limits::TRANSACTION_READ_BYTES_MAX;
 use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::operation::ISSUED_AHEAD_MS_MAX;
@@ -77,7 +76,6 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
         let named: Vec<_> = parts.iter().map(|part| part.key.clone()).collect();
         let keys = in_keyspaces(node, &named)?;
         let admit = |KeyPart { key, mut part, ttl_ms }| {
-            since::check_ttl(node.layout().version(), &part, ttl_ms)?;
             // The client may hear before this node that the upgrade is finalised.
             if !node.layout().version().has_plain_values() {
                 part.update = part.update.map(Update::without_blind);
@@ -103,7 +101,7 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
         let reads = in_keyspaces(node, &read)?.into_iter().zip(tokens).collect();
         let bulk = bulk.map(|bulk| (Staging::take(&bulk, &named, &mut parts, node.options()), bulk));
         let role = if bulk.is_some() { Role::Primary } else { Role::Peer };
-        let keys = KeyNames::from_iter(keys).kept_by(role).encoded_for(node.layout().version());
+        let keys = KeyNames::from_iter(keys).kept_by(role).packed();
         let commit = Commit { transaction: Arc::new(Transaction { id, since_ms, keys }), parts, attempt };
         let deadline = if bulk.is_some() { begun.after(micros_left) } else { deadline(node, begun, micros_left) };
         Ok(Checked {

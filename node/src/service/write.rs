@@ -250,10 +250,8 @@ async fn forward<E: Env>(
     pending: Pending,
 ) -> Answer {
     let is_retry = request.attempt.is_retry();
-    let announces = node.layout().version().has_announcements();
     // Do not give up on the replica before `begin_by`: the client cannot retry the write sooner.
-    let give_up_from =
-        request.begin_by.filter(|_| gains_from_hedge(&request, pending.level.base(), announces)).map(Tick);
+    let give_up_from = request.begin_by.filter(|_| gains_from_hedge(&request, pending.level.base())).map(Tick);
     let call = node.env.forward(replica, WriteRequest { micros_left: deadline.since(node.now()), ..request });
     let report = |answer: &Answer| {
         let receipt = answer.as_ref().ok().map(|it| &it.receipt);

@@ -112,9 +112,6 @@ async fn begin(
     // The freeze and the thaw each take a round trip.
     let hold_micros = hold_micros.saturating_add(2 * node.peers.round_trip_micros());
     let (layout, hold_micros) = (node.layout(), hold_micros.min(HOLD_MICROS_MAX));
-    if !layout.version().has_snapshots() {
-        return Err(Refusal::Malformed.into());
-    }
     let mut quorums = Quorums::new(&layout, level, !node.options().has(Defect::BackupOfMinority));
     let left_out = BTreeSet::from_iter(left_out.iter().filter_map(|bucket| layout.keyspace(*bucket)));
     quorums.open.retain(|part, _| !left_out.contains(&part.0));

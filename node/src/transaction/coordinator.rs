@@ -67,18 +67,15 @@ const SMALL_BYTES_MAX: usize = 16 << 10;
 /// The transaction is beyond a limit, needs a later cluster version, or the time in its id is far ahead of the clock.
 pub fn check(node: &Node<impl Env>, id: OpId, keys: &[KeyName], parts: &[Part]) -> Result<(), Failure> {
     check_transaction(keys, parts)
-        .and(since::check_transaction(node.layout().version(), keys.iter(), parts.iter()))
+        .and(since::check_transaction(node.layout().version(), parts.iter()))
         .and(check_issued(&id, node.latest_ms()))
         .map_err(Failure::refused)
 }
 
 /// Checks a client's bulk transaction.
 pub(crate) fn check_bulk(node: &Node<impl Env>, id: OpId, keys: &[KeyName], parts: &[Part]) -> Result<(), Failure> {
-    if !node.layout().version().has_large_transactions() {
-        return Err(Refusal::Malformed.into());
-    }
     validate::check_bulk(keys, parts)
-        .and(since::check_transaction(node.layout().version(), keys.iter(), parts.iter()))
+        .and(since::check_transaction(node.layout().version(), parts.iter()))
         .and(check_issued(&id, node.latest_ms()))
         .map_err(Failure::refused)
 }

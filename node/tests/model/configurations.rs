@@ -8,7 +8,6 @@
 
 use std::collections::BTreeSet;
 
-use quorate_protocol::ProtocolVersion;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::replica::record::WriteMode;
 
@@ -428,13 +427,6 @@ fn m13_a_put_that_misses_the_end_begins_again() {
 }
 
 #[test]
-#[ignore = "slow without optimisation; `make test-all` runs it"]
-fn m14a_an_eventual_put_that_homes_know_by_an_undecided_state_only() {
-    let scenario = moves(&[&[EventualPut(10)], &[Put(20)], &[EventualGet]], &[0, 1, 2], &[1, 2, 3]);
-    holds(&Scenario { prelude: AFTER_A_MISSED_PUT, version: ProtocolVersion::V18, ..scenario }, 19_328, &[]);
-}
-
-#[test]
 fn m14b_a_put_while_one_of_two_homes_is_replaced_then_a_read() {
     let scenario = moves(&[&[Put(10)], &[Get]], &[0, 1], &[0, 2]);
     holds(&Scenario { last_waits: true, ..scenario }, 7_049, &[Mark::ChainReadContended]);
@@ -541,13 +533,6 @@ fn large_m6_two_readers() {
 #[ignore = "takes long: make model"]
 fn large_m7_replicas_learn() {
     holds(&learns(&[&[EventualPut(10)], &[Delete, Get]]), 121_877, &[Mark::Absorbed]);
-}
-
-#[test]
-#[ignore = "takes long: make model"]
-fn large_m8_an_eventual_read_beside_a_put_and_a_compare_and_set() {
-    let scenario = learns(&[&[Put(10)], &[EventualPut(20)], &[EventualGet]]);
-    holds(&Scenario { version: ProtocolVersion::V18, ..scenario }, 119_534, &[Mark::Absorbed]);
 }
 
 #[test]

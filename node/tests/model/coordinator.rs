@@ -17,7 +17,7 @@ use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Mint, Minted, ReplicaReply, Seen, mint, needs_fresh_epoch};
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::version::siblings::Siblings;
-use quorate_protocol::{Actor, Defect, Dot, Outcome, ProtocolVersion};
+use quorate_protocol::{Actor, Defect, Dot, Outcome};
 
 use crate::history::{Answer, Do, Event, Values};
 use crate::scenario::{Scenario, body, change, op_id};
@@ -368,7 +368,6 @@ impl Move<'_> {
         // Where nobody reads at `quorum`, the rule of linearizability says more, in fewer states.
         if let Decision::Applied { token, .. } | Decision::Voted { token, .. } = &done.decision
             && what.is_change()
-            && self.scenario.version >= ProtocolVersion::V19
             && self.scenario.operations().any(|(_, other)| other == Do::EventualGet)
         {
             self.world.operations[at].dots = vec![Dot { actor: Actor::Chain(token.inc), n: token.seq }];

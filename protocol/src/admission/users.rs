@@ -24,7 +24,7 @@ pub use self::grant::{Grant, InvalidGrant, Right};
 use crate::admission::quota::Quota;
 use crate::api::failure::Reason;
 use crate::membership::layout::{Layout, Membership};
-use crate::{BucketName, ClientId, ProtocolVersion};
+use crate::{BucketName, ClientId};
 
 /// Most users. Every layout that nodes exchange contains all of them.
 pub const USERS_MAX: usize = 1_000;
@@ -134,8 +134,8 @@ pub enum AccessRefusal {
     /// A limit is reached.
     #[error("there may be {USERS_MAX} users, each with {GRANTS_MAX} rights and {TOKENS_MAX} tokens at most")]
     TooMany,
-    /// The cluster version has no right for backups. Since version 21.
-    #[error("the right backup:* exists only after `quorate upgrade finalize`; until then backups need admin:*")]
+    /// Only a node of 0.1.3 says this, in a cluster that has not finalised that release.
+    #[error("the cluster is older than its nodes of 0.1.3: restart all nodes at once, with this release")]
     NoBackupRight,
 }
 
@@ -203,14 +203,7 @@ impl Access {
     }
 }
 
-impl AccessChange {
-    /// The first protocol version that has this change.
-    #[must_use]
-    pub fn since(&self) -> ProtocolVersion {
-        let is_new = matches!(self, Self::SetUser(_, user) if user.grants.contains(&Grant::BACKUP));
-        if is_new { ProtocolVersion::V21 } else { ProtocolVersion::V18 }
-    }
-}
+impl AccessChange {}
 
 impl User {
     /// Returns the key prefixes in `bucket` that the user may write. No returned prefix begins with another.
@@ -430,16 +423,6 @@ mod tests {
         assert_eq!(may(Right::Read, "kim:1"), Ok(()));
         assert_eq!(may(Right::Write, "lee:1"), Err("user kim lacks the right write:carts/lee:1".to_owned()));
         assert_eq!(Principal::Nobody.may(&layout, 0, (Right::Read, None, b"")), Err(Reason::NotLoggedIn));
-    }
-
-    #[test]
-    fn no_earlier_release_meets_the_right_for_backups() {
-        let give = || AccessChange::SetUser(kim(), User { grants: vec![Grant::BACKUP], ..User::default() });
-        let at = |version| with_kim("old").changed(&LayoutChange::Finalize(version)).expect("allowed");
-        assert_eq!(after(&at(ProtocolVersion::V20), give()), Err(AccessRefusal::NoBackupRight.into()));
-        let layout = after(&at(ProtocolVersion::V21), give()).expect("allowed");
-        assert_eq!(layout.access().users[&kim()].grants, [Grant::BACKUP]);
-        assert_eq!(layout.for_client_of(ProtocolVersion::V20).access().users[&kim()].grants, []);
     }
 
     #[test]

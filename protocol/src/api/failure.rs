@@ -16,8 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::Attempt;
 use crate::limits::{
     COMMAND_ENTRIES_MAX, COMMANDS_MAX, OPERATION_ENTRIES_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX,
-    TRANSACTION_READ_BYTES_MAX, TRANSACTION_VALUES_BYTES_MAX, TRANSACTION_WORDS_MAX, V18_TRANSACTION_KEYS_MAX,
-    V18_TRANSACTION_NAMES_BYTES_MAX, VALUE_BYTES_MAX,
+    TRANSACTION_READ_BYTES_MAX, TRANSACTION_VALUES_BYTES_MAX, TRANSACTION_WORDS_MAX, VALUE_BYTES_MAX,
 };
 use crate::paxos::state::Inapplicable;
 use crate::quorum::level::{InvalidLevel, Level};
@@ -370,10 +369,7 @@ pub enum Reason {
     #[error(transparent)]
     Excess(Excess),
     /// A value that is meant to be a collection, or entries of a collection, is malformed.
-    #[error(
-        "these are not the entries of such a collection: a word is missing or malformed, or a score is no number \
-         (a list takes no removal until an upgrade from 0.1.0 is finalised)"
-    )]
+    #[error("these are not the entries of such a collection: a word is missing or malformed, or a score is no number")]
     NoCollection,
     /// A command below `linearizable` has to see all that came before, or is sent again and would be applied twice.
     #[error("below linearizable this command cannot be run, or not be sent again")]
@@ -415,10 +411,8 @@ impl Shortfall {
 pub enum Excess {
     /// The transaction has no key, or too many keys.
     #[error(
-        "a transaction has 1 to {TRANSACTION_KEYS_MAX} keys, of at most {} KiB together \
-         ({V18_TRANSACTION_KEYS_MAX} keys and {} KiB until an upgrade from 0.1.0 is finalised)",
-        TRANSACTION_NAMES_BYTES_MAX >> 10,
-        V18_TRANSACTION_NAMES_BYTES_MAX >> 10
+        "a transaction has 1 to {TRANSACTION_KEYS_MAX} keys, of at most {} KiB together",
+        TRANSACTION_NAMES_BYTES_MAX >> 10
     )]
     Keys,
     /// The transaction names a key twice.
@@ -426,8 +420,7 @@ pub enum Excess {
     KeyTwice,
     /// The transaction carries too many bytes.
     #[error(
-        "a transaction brings at most {} MiB in {TRANSACTION_WORDS_MAX} values, and {} MiB for one key \
-         (for all keys until an upgrade from 0.1.0 is finalised)",
+        "a transaction brings at most {} MiB in {TRANSACTION_WORDS_MAX} values, and {} MiB for one key",
         TRANSACTION_VALUES_BYTES_MAX >> 20,
         VALUE_BYTES_MAX >> 20
     )]

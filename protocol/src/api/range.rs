@@ -19,7 +19,7 @@ pub struct Range {
     pub prefix: Bytes,
     /// The lower bound: the range has only keys above this one, in byte order. This key need not exist.
     pub after: Option<Bytes>,
-    /// The range's upper end and direction. Only calls of version 20 carry these two, beside the range.
+    /// The range's upper end and direction. The calls that need these two carry them beside the range.
     #[serde(skip)]
     pub end: RangeEnd,
 }
@@ -66,7 +66,7 @@ impl Range {
         check_length(Sized::Key, self.after.iter().chain(&self.end.before).map(Bytes::len).max().unwrap_or(0))
     }
 
-    /// Whether the range has an upper end or a direction, and so needs version 20.
+    /// Whether the range has an upper end or a direction.
     #[must_use]
     pub fn has_end(&self) -> bool {
         self.end != RangeEnd::default()

@@ -1,4 +1,4 @@
-//! Cluster snapshots: the calls with which a backup reads all keys as of one instant. Since version 19.
+//! Cluster snapshots: the calls with which a backup reads all keys as of one instant.
 //!
 //! The client sends all calls for one snapshot to the same node. After a failure it begins another snapshot.
 
@@ -39,7 +39,7 @@ pub enum SnapshotRequest {
     Read(StoredPart, Query),
     /// Releases the snapshot.
     End,
-    /// Takes a snapshot that leaves out some buckets, and needs none of their replicas. Since cluster version 20.
+    /// Takes a snapshot that leaves out some buckets, and needs none of their replicas.
     BeginWithout {
         /// The level of the snapshot, as in `Begin`.
         level: Level,

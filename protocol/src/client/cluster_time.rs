@@ -8,7 +8,7 @@
 //! - *While the wall clock is near these bounds*: use it as it is. Otherwise add a correction. That stays the same for
 //!   as long as it fits, so that the difference of two times is exact.
 //!
-//! Safety does not depend on this. Nodes of version 18 do not report the time; then the wall clock counts.
+//! Safety does not depend on this. Until a node has reported the time, the wall clock counts.
 
 use crate::Tick;
 use crate::version::hlc::AHEAD_MS_MAX;

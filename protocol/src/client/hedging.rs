@@ -40,16 +40,13 @@ const HEDGES_MAX: u32 = 250;
 const VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// Whether an early retry helps a write in a bucket with this level. A write at `all` needs the stalled node in any
-/// case. The retry of a blind eventual delete fails unless the delete is announced, which needs a cluster that
-/// `announces`.
+/// case. The retry of a blind eventual delete fails unless the delete is announced.
 #[must_use]
-pub fn gains_from_hedge(write: &WriteRequest, bucket_level: Level, announces: bool) -> bool {
+pub fn gains_from_hedge(write: &WriteRequest, bucket_level: Level) -> bool {
     let level = write.level.map_or(bucket_level, Level::base);
     let is_blind_delete = write.edit.is_none() && write.body == Body::Tombstone && write.context == WriteContext::Blind;
     let is_small = write.body.value().is_none_or(|value| value.len() <= VALUE_BYTES_MAX);
-    is_small
-        && level != Level::All
-        && (level == Level::Linearizable || !is_blind_delete || (announces && level.is_strict()))
+    is_small && level != Level::All && (level == Level::Linearizable || !is_blind_delete || level.is_strict())
 }
 
 /// A node's smoothed latency and its mean deviation, in microseconds.

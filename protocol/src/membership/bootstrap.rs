@@ -46,10 +46,6 @@ pub enum Stage {
 }
 
 impl Presence {
-    /// The presence of a node of version 18, which lacks this request.
-    pub const OF_V18: Self =
-        Self { stage: Stage::Member, version: ProtocolVersion::V18, origin: 0, epoch: RingEpoch(0) };
-
     /// Returns the presence of a node that has no data directory, and would found the cluster with `first`.
     #[must_use]
     pub fn empty(first: &Layout) -> Self {
@@ -140,7 +136,7 @@ pub fn founded_with(first: &Layout, answers: &BTreeMap<NodeId, Presence>) -> Lay
 #[must_use]
 pub fn request(known: &Layout, node: NodeId, site: Site, claim: u64) -> LayoutChange {
     let Site { address, zone, weight, .. } = site;
-    let returns = known.is_former_member(node) && known.version().lets_ids_return();
+    let returns = known.is_former_member(node);
     if returns || known.members().contains_key(&node) {
         LayoutChange::Rebuild(Rebuild { node, address, claim })
     } else {
@@ -203,7 +199,7 @@ mod tests {
     #[test]
     fn one_node_that_has_served_or_remembers_this_one_prevents_a_founding() {
         let empty = Presence::empty(&first(3));
-        for member in [Presence::of(&first(3), true, false), Presence::of(&first(3), false, true), Presence::OF_V18] {
+        for member in [Presence::of(&first(3), true, false), Presence::of(&first(3), false, true)] {
             assert_eq!(after(&[(N2, empty), (N3, member)]), Step::Ask(vec![N3]));
             assert_eq!(after(&[(N3, member)]), Step::Ask(vec![N3]));
         }
@@ -211,8 +207,11 @@ mod tests {
 
     #[test]
     fn founders_begin_at_a_version_that_all_speak() {
-        let founded = founded_with(&first(3), &BTreeMap::from([(N2, Presence::OF_V18)]));
-        assert_eq!(founded.version(), ProtocolVersion::V18);
+        let founded = founded_with(
+            &first(3),
+            &BTreeMap::from([(N2, Presence::empty(&first(3).founded_at(ProtocolVersion::OLDEST)))]),
+        );
+        assert_eq!(founded.version(), ProtocolVersion::OLDEST);
         assert_ne!(founded.origin(), first(3).origin());
         assert_eq!(founded.founded_at(ProtocolVersion::NEWEST), first(3));
     }

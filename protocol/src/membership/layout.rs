@@ -126,19 +126,19 @@ pub struct Layout {
     access: Arc<Access>,
     /// The lowest ring epoch that the next layout may have.
     epoch_floor: RingEpoch,
-    /// Members that were rebuilt under their names. Since version 19.
+    /// Members that were rebuilt under their names.
     rebuilt: BTreeMap<NodeId, rebuild::Rebuilt>,
-    /// Where cleared buckets store their keys. Since version 19.
+    /// Where cleared buckets store their keys.
     keyspaces: keyspace::Keyspaces,
-    /// The configured [`Layout::move_rate`]: 0 means no limit, and `None` the default. Since version 19.
+    /// The configured [`Layout::move_rate`]: 0 means no limit, and `None` the default.
     move_rate: Option<u64>,
-    /// The regions of the members and buckets. Since version 19.
+    /// The regions of the members and buckets.
     regions: Regions,
-    /// For each removed bucket, the nodes that had its only copies and did not hear of the removal. Since version 20.
+    /// For each removed bucket, the nodes that had its only copies and did not hear of the removal.
     uninformed: BTreeMap<BucketId, BTreeSet<NodeId>>,
-    /// The change feed settings of the buckets. Since version 20.
+    /// The change feed settings of the buckets.
     feeds: BTreeMap<BucketId, Feed>,
-    /// When the cluster drains a member that is down, and which members it has drained. Since version 21.
+    /// When the cluster drains a member that is down, and which members it has drained.
     healing: healing::Healing,
     /// The copies that buckets want, see [`Layout::wanted_copies`]. Since version 22.
     wanted: BTreeMap<BucketId, u8>,
@@ -291,7 +291,7 @@ impl Layout {
         };
         let members = ring.members().iter().map(site).collect();
         let buckets = buckets.into_iter().map(|bucket| (bucket.id, bucket)).collect();
-        let origin = origin(&ring, &buckets);
+        let origin = origin(&ring, &buckets).wrapping_add(upgrade::ORIGIN_OFFSET);
         let mut layout = Layout { origin, epoch: ring.epoch(), members, buckets, ..Layout::default() };
         layout.add_groups(&ring);
         Ok(layout)

@@ -25,19 +25,13 @@ use serde::{Deserialize, Serialize};
 pub struct ProtocolVersion(pub u16);
 
 impl ProtocolVersion {
-    /// The protocol version of release 0.1.0, with data format 12.
-    pub const V18: Self = Self(18);
-    /// The protocol version of release 0.1.1. `features.rs` lists what each version adds.
-    pub const V19: Self = Self(19);
-    /// The protocol version of release 0.1.2.
-    pub const V20: Self = Self(20);
     /// The protocol version of release 0.1.3.
     pub const V21: Self = Self(21);
-    /// The protocol version of release 0.1.4.
+    /// The protocol version of release 0.1.4. `features.rs` lists what it adds.
     pub const V22: Self = Self(22);
 
-    /// The oldest version that this binary speaks. Clients of this version are served for ever.
-    pub const OLDEST: Self = Self::V18;
+    /// The oldest version that this binary speaks: that of the last release.
+    pub const OLDEST: Self = Self::V21;
     /// The newest that this binary speaks.
     pub const NEWEST: Self = Self::V22;
 

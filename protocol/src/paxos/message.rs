@@ -52,8 +52,7 @@ pub enum PaxosRequest {
         /// The ballot whose state the proposer already has.
         known: Ballot,
     },
-    /// Promise the ballot and accept the state, if that promise would not have changed the state. Since cluster
-    /// version 21.
+    /// Promise the ballot and accept the state, if that promise would not have changed the state.
     Offer {
         /// The state and its ballot.
         proposal: Arc<Accepted>,

@@ -129,9 +129,9 @@ pub enum Function {
     Log(LogChange),
     /// Applies all of these commands to a [collection](crate::api::collection), or none. Returns the last one's result.
     Edit(#[serde(deserialize_with = "at_most::<_, _, COMMANDS_MAX>")] Vec<Command>),
-    /// [`Increment`](Self::Increment) and [`Expire`](Self::Expire) in one step. Since version 21.
+    /// [`Increment`](Self::Increment) and [`Expire`](Self::Expire) in one step.
     IncrementUntil(i64, Option<u64>),
-    /// [`Append`](Self::Append) and [`Expire`](Self::Expire) in one step. Since version 21.
+    /// [`Append`](Self::Append) and [`Expire`](Self::Expire) in one step.
     AppendUntil(Bytes, Option<u64>),
     /// [`Increment`](Self::Increment), which also makes the key expire at this time, unless it has an expiry. So a
     /// counter counts within a fixed window. Since version 22.

@@ -32,7 +32,6 @@ use quorate_ring::Region;
 use serde::{Deserialize, Serialize};
 
 use super::ladder::AllLevels;
-use crate::ProtocolVersion;
 use crate::api::staleness::StalenessBound;
 
 /// How many replicas must take part before an operation is answered.
@@ -200,23 +199,6 @@ impl Level {
             Self::Quorum | Self::Within(_) => replicas == 2,
             _ => false,
         }
-    }
-
-    /// Returns the first protocol version that has this level.
-    #[must_use]
-    pub fn since(self) -> ProtocolVersion {
-        match self {
-            Self::Within(_) => ProtocolVersion::V20,
-            _ if self.is_regional() => ProtocolVersion::V19,
-            _ => ProtocolVersion::V18,
-        }
-    }
-
-    /// Returns the base level if a node of `version` does not know this level. A cluster with a node of version 18 has
-    /// no regions, so no guarantee is lowered.
-    #[must_use]
-    pub fn for_version(self, version: ProtocolVersion) -> Self {
-        if version < self.since() { self.base() } else { self }
     }
 
     /// Whether the level is strict: its replicas answer only at the current ring epoch, and its reads repair before
@@ -389,7 +371,6 @@ mod tests {
         assert_eq!(Level::Quorum.refined(Level::EachQuorum), Level::EachQuorum);
         assert_eq!(Level::Linearizable.refined(Level::LocalQuorum), Level::Linearizable);
         assert_eq!(Level::Quorum.refined(Level::One), Level::Quorum);
-        assert_eq!(Level::EachQuorum.for_version(ProtocolVersion::V18), Level::Quorum);
     }
 
     #[test]

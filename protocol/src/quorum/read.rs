@@ -248,13 +248,9 @@ impl Read {
 
     fn request(&self) -> ReplicaRequest {
         match (self.plan.quorum.strict_epoch(), self.seen()) {
-            (Some(epoch), _) if self.plan.version.has_digest_reads() => {
-                ReplicaRequest::QuorumRead { epoch, resolves: !self.is_local(), digest: None }
-            }
-            (None, Some(seen)) if self.plan.version.has_session_reads() => {
-                ReplicaRequest::SessionRead { seen: seen.clone() }
-            }
-            (strict, _) => ReplicaRequest::Read { strict },
+            (Some(epoch), _) => ReplicaRequest::QuorumRead { epoch, resolves: !self.is_local(), digest: None },
+            (None, Some(seen)) => ReplicaRequest::SessionRead { seen: seen.clone() },
+            (None, None) => ReplicaRequest::Read { strict: None },
         }
     }
 

@@ -9,7 +9,7 @@
 //!
 //! The list is encoded like a list of [`KeyName`]. No key is empty, so empty names are marks:
 //! - An empty name of bucket 0 in front marks the list of a [primary key](Role::Primary).
-//! - An empty name of bucket 1 announces the packed names, with their number in place of a bucket. Since version 21.
+//! - An empty name of bucket 1 announces the packed names, with their number in place of a bucket.
 //! - The list of a [secondary key](Role::Secondary) ends with an empty name for each keyspace.
 
 use std::fmt;
@@ -21,7 +21,6 @@ use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::votes::KeyName;
-use crate::ProtocolVersion;
 use crate::ids::BucketId;
 use crate::limits::{BULK_KEYS_MAX, KEY_BYTES_MAX, TRANSACTION_KEYS_MAX};
 
@@ -65,10 +64,10 @@ impl KeyNames {
         Self { role, ..self }
     }
 
-    /// Returns the list in the shortest encoding that a cluster of this version reads.
+    /// Returns the list in its packed encoding, which votes have.
     #[must_use]
-    pub fn encoded_for(self, version: ProtocolVersion) -> Self {
-        Self { plain_bytes: self.plain_bytes.filter(|_| !version.has_packed_names()), ..self }
+    pub fn packed(self) -> Self {
+        Self { plain_bytes: None, ..self }
     }
 
     /// Returns a list of other names, in the encoding of this list.
@@ -331,8 +330,7 @@ mod tests {
         fn both_encodings_give_the_same_list_back(names in names(), role in 0..3_usize) {
             let role = [Role::Peer, Role::Primary, Role::Secondary(vec![BucketId(1), BucketId(0)])][role].clone();
             let list = KeyNames::from_iter(names.clone()).kept_by(role);
-            for version in [ProtocolVersion::V20, ProtocolVersion::V21] {
-                let sent = list.clone().encoded_for(version);
+            for sent in [list.clone(), list.clone().packed()] {
                 let bytes = postcard::to_vec(&sent).expect("it encodes");
                 let decoded: KeyNames = postcard::from_bytes(&bytes).expect("it decodes");
                 prop_assert_eq!(&decoded, &list);
@@ -353,6 +351,6 @@ mod tests {
     fn names_with_one_prefix_take_a_few_bytes_each() {
         let name = |n| KeyName { bucket: BucketId(7), key: format!("session:eu-west:{n:06}").into() };
         let list = KeyNames::from_iter((0..100).map(name));
-        assert_eq!([list.bytes(), list.encoded_for(ProtocolVersion::V21).bytes()], [3_000, 347]);
+        assert_eq!([list.bytes(), list.packed().bytes()], [3_000, 347]);
     }
 }

@@ -32,7 +32,7 @@ use crate::api::collection::Command;
 use crate::bounded::at_most;
 use crate::defect::Defect;
 use crate::ids::{BucketId, OpId};
-use crate::limits::V18_TRANSACTION_KEYS_MAX;
+use crate::limits::SMALL_TRANSACTION_KEYS_MAX;
 use crate::options::Options;
 use crate::pages::Pager;
 use crate::paxos::Ballot;
@@ -80,7 +80,7 @@ impl Transaction {
     /// protocol 18 is that large.
     #[must_use]
     pub fn is_large(&self) -> bool {
-        self.keys.count() > V18_TRANSACTION_KEYS_MAX
+        self.keys.count() > SMALL_TRANSACTION_KEYS_MAX
     }
 
     /// Whether this is a [bulk transaction](super::bulk).
@@ -112,7 +112,7 @@ pub enum Update {
     Write(Body),
     /// Applies a function to the value, and stores the result.
     Modify(Function),
-    /// Applies the inner update, unless the key was changed with a greater fencing token. Since version 21.
+    /// Applies the inner update, unless the key was changed with a greater fencing token.
     Fenced {
         /// The fencing token: the version of a lock at which its holder took it.
         fence: Token,

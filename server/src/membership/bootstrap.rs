@@ -11,11 +11,11 @@ use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use quorate_config::Config;
 use quorate_node::service::guard::{NodeCall, needs_secret};
+use quorate_protocol::Options;
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::membership::bootstrap;
 use quorate_protocol::membership::bootstrap::{Calls, Presence, Step};
 use quorate_protocol::membership::layout::{Layout, Site};
-use quorate_protocol::{Options, ProtocolVersion};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::waiting::{Answer, Request, receive_request, reply};
 use quorate_rpc::hello::{Caller, Class, Hello, HelloError, HelloRefusal, HelloReply, answer, discover, receive_hello};
@@ -207,10 +207,7 @@ impl Bootstrap<'_> {
     async fn ask(&self, to: NodeId, address: &str) -> Result<Presence, HelloError> {
         let from = Some(Caller { node: self.config.node.id, to, remembers: None });
         let hello = Hello { from, ..Hello::of_client(Some(self.config.cluster.id.as_str()), Class::Discovery) };
-        match discover(&mut self.network.connect(address).await?, &hello).await {
-            Err(HelloError::OtherVersion { theirs }) if theirs == ProtocolVersion::V18.0 => Ok(Presence::OF_V18),
-            answer => answer,
-        }
+        discover(&mut self.network.connect(address).await?, &hello).await
     }
 
     /// Answers other empty nodes and operators while `work` runs, and notes the calls of members. The connection of an

@@ -9,7 +9,7 @@ use quorate_node::service::guard::needs_secret;
 use quorate_node::service::peer;
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::api::failure::Reason;
-use quorate_protocol::membership::layout::{BucketSpec, ClearRefusal, Layout, LayoutRefusal, possible};
+use quorate_protocol::membership::layout::{BucketSpec, Layout, possible};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
 use quorate_ring::{NodeId, PlacementError, RingEpoch};
@@ -81,19 +81,7 @@ pub(crate) async fn change(
             .await?;
         Ok(server.node.layout())
     });
-    match changed.await {
-        None => Err(NotChanged::Disagreed { why: Reason::ShuttingDown.to_string() }),
-        // A caller of such an old version could not decode this refusal.
-        Some(Err(NotChanged::Refused(LayoutRefusal::Region(why)))) if !version.has_regions() => {
-            Err(NotChanged::Disagreed { why: why.to_string() })
-        }
-        Some(Err(NotChanged::Refused(LayoutRefusal::Clear(why @ ClearRefusal::StillServed { .. }))))
-            if !version.spares_lost_buckets() =>
-        {
-            Err(NotChanged::Disagreed { why: why.to_string() })
-        }
-        Some(changed) => changed,
-    }
+    changed.await.unwrap_or_else(|| Err(NotChanged::Disagreed { why: Reason::ShuttingDown.to_string() }))
 }
 
 /// Whether a member answers at an address.

@@ -92,7 +92,7 @@ impl KvService {
     /// call, and would be copied several times.
     pub(super) fn serve_call(&self, message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
         match (self.serving(), message) {
-            (Ok(node), KeyValueRequest::Read { request }) if self.version.has_pages() => {
+            (Ok(node), KeyValueRequest::Read { request }) => {
                 service::read(node, request).map(|answer| Ok(KeyValueResponse::Read(answer))).boxed()
             }
             (Ok(node), KeyValueRequest::ReadBounded { request }) => service::read(node, request)
@@ -145,9 +145,6 @@ impl KvService {
 
 impl KeyValue for KvService {
     async fn read(self, _: Context, request: ReadRequest) -> Result<ReadReply, Failure> {
-        if !self.version.has_pages() {
-            return Box::pin(service::read_without_outline(self.serving()?, request)).await;
-        }
         Box::pin(service::read(self.serving()?, request)).await
     }
 
@@ -252,7 +249,7 @@ impl KeyValue for KvService {
     }
 
     async fn doors(self, _: Context) -> Doors {
-        self.server.doors.clone().for_client_of(self.version)
+        self.server.doors.clone()
     }
 
     async fn versions(self, _: Context) -> Versions {
@@ -280,7 +277,7 @@ impl KeyValue for KvService {
     }
 
     async fn regions(self, _: Context) -> Regions {
-        self.server.node.layout().regions().for_client_of(self.version)
+        self.server.node.layout().regions().clone()
     }
 
     async fn lag(self, _: Context) -> BTreeMap<quorate_ring::Region, u64> {

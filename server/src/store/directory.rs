@@ -12,7 +12,7 @@
 //! DIR/db.copy/    for a moment, while the store checks whether it would open again
 //! DIR/db.reserve  space held for deletes, on a disk that may soon be full (see super::commit::reserve)
 //! DIR/db.room     for a moment, while a store whose disk was full probes for free space
-//! DIR/db.next/    the database while one of format 1 is converted; then db.1 and identity.1 (see super::format1)
+//! DIR/db.next/    the database while one of format 1 is converted; then db.1 and identity.1 (see super::migrate)
 //! ```
 //!
 //! **Promise.** A directory is used only by the node it was made for, under the facts it was made with, by one process,
@@ -260,9 +260,7 @@ fn create(directory: &Path, expected: &Expected, options: &StoreOptions) -> Resu
     };
     record.store_with(first, &engine).map_err(|error| engine_failed(directory, error))?;
     let version = first.map(Layout::version).unwrap_or_default();
-    if version.has_repair_index() {
-        index::create_empty(&engine, options, version).map_err(|error| engine_failed(directory, error))?;
-    }
+    index::create_empty(&engine, options).map_err(|error| engine_failed(directory, error))?;
     drop(engine);
     let mut identity = Identity { version, cluster, node, nonce, place: None };
     identity

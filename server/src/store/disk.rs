@@ -2,7 +2,6 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quorate_anti_entropy::index::{Entry, Span};
@@ -95,7 +94,6 @@ impl Disk for SharedStore {
     }
 
     async fn read_index(&self, part: StoredPart, spans: Vec<Span>, count_max: usize) -> Option<Vec<Entry>> {
-        self.shared.wants_index.load(Ordering::Relaxed).then_some(())?;
         self.blocking(move |store| Ok(index::read(&store.shared.database, part, spans, count_max))).await.ok()?
     }
 
@@ -327,9 +325,6 @@ impl Tables for &Shared {
                     push(Change::Purged { part: Some(*part), value: purged.part(*part).into() })?;
                 }
                 Change::Purged { part: None, value: encode(&purged.past()) }
-            }
-            Write::Tree(_) | Write::Checkpoint(_) if !self.wants_index.load(Ordering::Relaxed) => {
-                return Ok(self.queue.last());
             }
             Write::Tree(entry) => Change::Tree(entry.to_vec()),
             Write::Checkpoint(from) => Change::Checkpoint(from),

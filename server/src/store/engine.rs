@@ -6,7 +6,7 @@
 //!
 //! Five tables (column families): `default` holds the records, so that the hot path needs no handle; `meta` the node
 //! record, what is remembered of peers, and which deleted keys are purged; `hints` what is kept for other nodes.
-//! `index` is added when the directory gets format 13, see [`super::repair::index`]. `pages` is added
+//! `index` is added if it is missing, see [`super::repair::index`]. `pages` is added
 //! with the first large collection, see [`super::records::pages`].
 //!
 //! **Why these options.**
@@ -414,7 +414,7 @@ impl Engine {
         self.db.cf_handle(INDEX)
     }
 
-    /// Adds the table `index`. An earlier release cannot open the database afterwards.
+    /// Adds the table `index`.
     pub(super) fn create_index(&self, options: &StoreOptions, compacts: bool) -> Result<(), rocksdb::Error> {
         self.create_table(INDEX, options, compacts)
     }

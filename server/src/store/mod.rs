@@ -41,8 +41,8 @@ mod directory;
 mod disk;
 mod engine;
 mod error;
-mod format1;
 mod membership;
+mod migrate;
 mod options;
 mod records;
 mod repair;
@@ -55,7 +55,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -68,9 +68,9 @@ pub(crate) use disk::SharedStore;
 pub use engine::memory::MemoryDisk;
 pub use engine::{PROPERTIES, Property};
 pub use error::StoreError;
-pub use format1::ConversionError;
-pub(crate) use format1::convert;
 pub use membership::peers::PeerError;
+pub use migrate::format1::ConversionError;
+pub(crate) use migrate::migrate;
 pub use options::StoreOptions;
 use parking_lot::Mutex;
 use quorate_anti_entropy::HintLoad;
@@ -175,10 +175,6 @@ pub(crate) struct Shared {
     storage: Arc<Storage>,
     nonce: Nonce,
     hints: hints::Hints,
-    /// The format of the directory has an index.
-    wants_index: AtomicBool,
-    /// The format of the directory has the name index too.
-    wants_names: AtomicBool,
     rules: Options,
     commit_threads: usize,
     tally: commit::Tally,
@@ -188,14 +184,6 @@ pub(crate) struct Shared {
     position: AtomicU64,
     /// How long records took from the queue until they were durable.
     durations: Histogram,
-}
-
-impl Shared {
-    /// Begins to keep the indexes that a directory of this version has.
-    fn set_version(&self, version: ProtocolVersion) {
-        self.wants_index.store(version.has_repair_index(), Ordering::Relaxed);
-        self.wants_names.store(version.has_name_index(), Ordering::Relaxed);
-    }
 }
 
 impl Store {
@@ -250,9 +238,13 @@ impl Store {
         let path = Some(directory::database_path(directory));
         let (mut store, mut opened) = Self::load(directory, path, engine, &last, options)?;
         opened.standing = opened.last.directory(is_moved);
-        store.shared.set_version(identity.version);
         store.identity = Some(Mutex::new(identity));
         store._lock = Some(lock);
+        // An earlier release may have marked the directory for a layout that it never stored.
+        if let Some(version) = opened.layout.as_ref().map(|layout| layout.version()).filter(|it| *it > store.version())
+        {
+            store.mark(version).map_err(|error| directory::failed(directory, "write in", directory, error))?;
+        }
         Ok((store, opened))
     }
 
@@ -266,7 +258,6 @@ impl Store {
         let (engine, last) = disk.open(options).map_err(|error| directory::engine_failed(directory, error))?;
         let (mut store, opened) = Self::load(directory, None, engine, &last, options)?;
         store.commits_in_place = true;
-        store.shared.set_version(store.version());
         store.shared.reserve.simulated.get_or_init(|| Arc::clone(&disk.is_full));
         store.shared.database.begin_compactions();
         *store.committer.lock() = Some(Committer::Callers);
@@ -326,8 +317,6 @@ impl Store {
             storage,
             nonce: last.nonce,
             hints,
-            wants_index: AtomicBool::new(false),
-            wants_names: AtomicBool::new(false),
             rules: options.rules,
             commit_threads: options.commit_threads(),
             tally: commit::Tally::default(),
@@ -468,7 +457,6 @@ impl Store {
         let Some(mut identity) = self.identity.as_ref().map(Mutex::lock) else { return Ok(()) };
         let marked = identity::Identity { version: version.max(identity.version), ..identity.clone() };
         marked.write(&self.directory)?;
-        self.shared.set_version(marked.version);
         *identity = marked;
         Ok(())
     }

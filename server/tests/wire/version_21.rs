@@ -27,9 +27,8 @@ use super::{KeyValueRequest, ballot, compare, delta, dot, key, layout, line, pro
 #[test]
 fn the_bytes_of_version_21_are_frozen() {
     let lines = &mut String::new();
-    let finalized = layout().changed(&LayoutChange::Finalize(ProtocolVersion::V21)).expect("it may be");
+    let finalized = layout().after(|_| true).expect("the next ring epoch");
     line(lines, "layout", &finalized);
-    line(lines, "layout for a client of 20", &finalized.for_client_of(ProtocolVersion::V20));
     let count = Function::IncrementUntil(-3, Some(300));
     line(lines, "increment until", &Change::Modify(count.clone()));
     line(lines, "append until", &Change::Modify(Function::AppendUntil(key(), None)));
@@ -104,7 +103,7 @@ fn packed_names(lines: &mut String) {
     for (of, role) in
         [("peer", Role::Peer), ("primary", Role::Primary), ("secondary", Role::Secondary(vec![BucketId(7)]))]
     {
-        line(lines, &format!("packed names of a {of}"), &names.clone().kept_by(role).encoded_for(ProtocolVersion::V21));
+        line(lines, &format!("packed names of a {of}"), &names.clone().kept_by(role).packed());
     }
 }
 

@@ -32,9 +32,6 @@ impl Image {
                 left.extend(page.children());
             }
         }
-        if !needed.is_empty() && !self.node.version.has_pages() {
-            return Some(Violation::new("version-too-new", format!("{key} has pages on a disk of an older version")));
-        }
         let unused = self.page_ids(key).find(|id| !needed.contains(id)).filter(|_| !self.marked.contains(&key))?;
         Some(Violation::new("pages-leaked", format!("{key} does not need page {unused:?}, and is not marked")))
     }

@@ -73,7 +73,7 @@ impl Disk for Handle {
     }
 
     async fn read_index(&self, _: StoredPart, spans: Vec<Span>, count_max: usize) -> Option<Vec<Entry>> {
-        (self.options.node.has_index && self.directory_version().has_repair_index()).then_some(())?;
+        self.options.node.has_index.then_some(())?;
         // A real disk fills its index after a migration, and again after damage.
         if self.options.node.recounts && self.chance(0.3) {
             return None;

@@ -31,12 +31,6 @@ impl Node {
         }
         let is_too_new = match payload {
             Payload::Question(_, question) => question.since() > self.binary(),
-            Payload::Replica {
-                request: ReplicaRequest::Announce { .. } | ReplicaRequest::QuorumRead { .. }, ..
-            } => self.binary() < ProtocolVersion::V20,
-            Payload::Replica { request: ReplicaRequest::SessionRead { .. }, .. } => {
-                self.binary() < ProtocolVersion::V21
-            }
             Payload::Replica { request: ReplicaRequest::Offer { .. }, .. } => self.binary() < ProtocolVersion::V22,
             _ => false,
         };
@@ -49,10 +43,8 @@ impl Node {
     /// Tells the node's peers that the node is about to stop.
     pub(crate) fn announce_stop(&mut self) {
         self.process.is_stopping = true;
-        if self.binary() >= ProtocolVersion::V19 {
-            let run = self.identity().run;
-            self.spawn(async move |node| upgrade::announce_stop(node, run).await);
-        }
+        let run = self.identity().run;
+        self.spawn(async move |node| upgrade::announce_stop(node, run).await);
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -93,9 +85,6 @@ impl Node {
     /// Returns this node's answer to a node whose data directory is empty.
     pub(crate) fn presence(&self, asker: NodeId) -> Presence {
         let record = &self.disk.current().node;
-        if self.binary() < ProtocolVersion::V19 {
-            return Presence::OF_V18;
-        }
         Presence::of(&self.layout, record.own.vouched || self.refusal().is_none(), record.known.get(&asker).is_some())
     }
 }

@@ -80,7 +80,7 @@ impl Run {
         let mut options = Options { has_ring: true, ..Options::draw(seed, limits) };
         // The buckets of these runs have three copies, unless the run itself chooses one.
         options.replicas = options.replicas.max(3);
-        // Every directory of format 13 stores its Merkle trees.
+        // Every directory stores its Merkle trees.
         (options.node.has_index, options.node.has_journal) = (true, true);
         options.keys = vec![options.keys[0].clone(); COUNTED_KEYS.into()];
         let mut run =

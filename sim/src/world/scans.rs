@@ -41,12 +41,11 @@ impl World {
         // If the node is not listening, ask another one at once.
         let up: Vec<NodeId> = self.up().collect();
         let nodes = if up.is_empty() { self.nodes.keys().copied().collect() } else { up };
-        let has_ends = self.layouts.values().any(|it| it.version().has_range_ends());
         let machine = &mut self.scans.scanners[scanner];
         if !machine.is_waiting(asked) || !machine.is_at_work() && now > self.scans.end {
             return;
         }
-        let ((request, asked), to) = (machine.ask(now, micros_left, has_ends), machine.pick(&nodes));
+        let ((request, asked), to) = (machine.ask(now, micros_left), machine.pick(&nodes));
         self.schedule(now.after(micros_left), Event::Scan { scanner, asked });
         self.ask((client, Caller::Scanner(scanner)), asked, to, Request::Scan(request));
     }

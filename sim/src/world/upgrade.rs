@@ -69,13 +69,9 @@ impl World {
         let old = self.nodes.values().find(|node| node.state == State::Running && !node.speaks_newest());
         match (random.below(10), old.map(|node| node.id)) {
             (0..3, Some(old)) => self.restart(old, ProtocolVersion::NEWEST, episode, &mut random),
-            (3, _) => self.restart(node, self.options.old_version(), episode, &mut random),
+            (3, _) => self.restart(node, ProtocolVersion::OLDEST, episode, &mut random),
             _ if self.options.traffic != Traffic::Upgrade => self.finalize(node),
-            (4, _)
-                if self.state(node) == State::Outside
-                    && (!self.layout().is_former_member(node) || self.layout().version().lets_ids_return())
-                    && self.may_lose(node) =>
-            {
+            (4, _) if self.state(node) == State::Outside && self.may_lose(node) => {
                 self.empty(node);
                 self.inflict(episode, &Fault::Start(node));
             }
@@ -137,10 +133,6 @@ impl World {
             layout.members_to_upgrade().filter(runs).find(|node| self.nodes[node].binary() < layout.version());
         if let Some(node) = too_old {
             let words = format!("{node} runs a binary below the cluster version {}", layout.version());
-            self.census.violations.push(Violation::new("version-too-new", words));
-        }
-        if !layout.version().has_rebuilds() && self.empty.keys().any(|node| layout.is_refilling(*node)) {
-            let words = "a node is rebuilt by a layout that cannot store its generation";
             self.census.violations.push(Violation::new("version-too-new", words));
         }
     }

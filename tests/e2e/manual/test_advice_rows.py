@@ -10,6 +10,7 @@ from pathlib import Path
 
 from pages import ROOT, read
 
+FINALISES = "tests/e2e/redis/test_default_level.py::test_an_open_connection_is_linearizable_after_finalising"
 MEMBERS, PLACES = "tests/e2e/manual/test_advice_members.py", "tests/e2e/storage/test_backup_places.py"
 UNKNOWN, VALUES = "tests/e2e/consistency/test_unknown.py", "client/tests/client/values.rs"
 IN_PART = "tests/e2e/storage/test_backup_instant.py::test_a_bucket_or_prefix_is_restored_into_the_running_cluster"
@@ -43,16 +44,18 @@ ELSEWHERE = {
     "set TMPDIR to a directory with room": f"{GUARDS}::test_a_restore_that_cannot_hold_the_keys_deletes_none",
     "the restore would exceed a quota": f"{GUARDS}::test_a_restore_deletes_nothing_that_a_quota_would_keep_out",
     "which one to restore": f"{GUARDS}::test_the_backup_of_a_new_cluster_is_not_taken_for_that_of_the_lost_one",
-    "the right backup:* exists only after": (
-        "protocol/src/admission/users.rs::no_earlier_release_meets_the_right_for_backups"
+    "the cluster is older than its nodes of 0.1.3": (
+        "server/tests/wire.rs::a_refusal_of_an_unfinalised_cluster_of_the_last_release_says_what_to_do"
     ),
+    "could not mark its data directory": FINALISES,
+    "does not answer: start it, or give it up": FINALISES,
     "--again needs --backup": f"{UNDO}::test_an_undo_goes_on_only_with_the_number_of_its_backup",
     "may be incomplete: the warnings": (
         f"{UNDO}::test_a_partial_hash_that_a_client_has_changed_is_completed_only_by_name"
     ),
     "the transaction ran out of time": CONTENDED,
     "the transaction has ended": CONTENDED,
-    "needs an upgraded cluster": "tests/e2e/operations/test_upgrade.py::test_a_reverse_scan_waits_for_the_upgrade",
+    "needs an upgraded cluster": "client/src/error/tests.rs::a_request_of_a_later_version_names_the_upgrade",
     "this operation takes no": f"{CLIENT_API}/options.rs::an_option_that_cannot_be_applied_is_refused",
     "the value and its type do not fit as JSON": f"{CLIENT_API}/typed.rs::a_value_that_is_no_json_is_not_written",
     "there is no such bucket": f"{ADMIN}::a_created_bucket_works_at_once_and_only_named_settings_must_match",
@@ -97,7 +100,7 @@ ELSEWHERE = {
         f"{PLACES}::test_the_first_of_two_backups_stays_with_or_without_conditional_writes"
     ),
     "has no room for a converted copy": (
-        "server/src/store/format1/tests.rs::a_full_disk_leaves_format_1_and_gives_the_room_back"
+        "server/src/store/migrate/format1/tests.rs::a_full_disk_leaves_format_1_and_gives_the_room_back"
     ),
     "the node is overloaded": (
         "tests/processes/overload.rs::a_request_beyond_the_limit_is_refused_at_once_and_taken_later"

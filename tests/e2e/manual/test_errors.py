@@ -43,7 +43,7 @@ ERRORS = {
     "server/src/admission/descriptors.rs": "TooFewFiles",
     "server/src/membership/join.rs": "JoinError",
     "server/src/server.rs": "ServeError",
-    "server/src/store/format1/error.rs": "ConversionError",
+    "server/src/store/migrate/format1/error.rs": "ConversionError",
     "server/src/store/directory/open_error.rs": "OpenError",
 }
 # Messages that only pass another one on.

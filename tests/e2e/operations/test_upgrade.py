@@ -106,8 +106,7 @@ def restart_all(nodes, binary, turn, login):
             nodes.stop(node)
             nodes.run("put", f"missed:{turn}:{node}", "value", login=login)
             nodes.start(node, binary=binary)
-            # A binary of protocol 18 says that it is ready too early.
-            nodes.until_ready() if (binary, OLD_PROTOCOL) == (OLD, 18) else eventually(lambda: nodes.is_ready(node))
+            eventually(lambda: nodes.is_ready(node))
         nodes.run("sync")
         # The users are agreed on by nodes of both releases.
         nodes.run("user", "set", "app", "--allow", f"read:default/{turn}:{node}")
@@ -144,19 +143,12 @@ def test_nodes_are_upgraded_and_go_back_and_are_finalised_while_clients_work(tmp
                 restart_all(nodes, binary, turn, login)
                 assert versions(nodes) == (OLD_PROTOCOL, {(protocol, OLD_FORMAT)})
                 nodes.run("put", "scoped", turn, "--level", "local_quorum", "--region", "eu")
-                if OLD_PROTOCOL == 18:
-                    assert "is finalised" in " ".join(nodes.run(*LARGE_TRANSACTION, code=2).split())
-                else:
-                    nodes.run(*LARGE_TRANSACTION)
+                nodes.run(*LARGE_TRANSACTION)
             script = "redis.call('rpush', 'q', 'a', 'b', 'c') redis.call('lrem', 'q', 1, 'b') redis.call('incr', 'n')"
             redis = nodes.redis("app")
             assert redis("EVALSHA", redis("SCRIPT", "LOAD", script), 0) is None
             assert [redis("BLPOP", "q", 1), redis("LRANGE", "q", 0, -1)] == [["q", "a"], ["c"]]
-            if OLD_PROTOCOL == 18:
-                assert "regions only after" in nodes.run("region", "add", "eu", "n1", "--yes", code=2)
-            if OLD_PROTOCOL < 20:
-                assert "only after" in nodes.run("bucket", "set", "default", "--feed", "1h", code=2)
-                assert nodes.json("get", "old", "--level", "within:2s")["staleness"] == "no_feed"
+            assert nodes.json("get", "old", "--level", "within:2s")["staleness"] == "no_feed"
             with counting(nodes.redis("app"), "hits:finalize"):
                 nodes.run("upgrade", "finalize")
             assert versions(nodes) == FINALISED
@@ -176,9 +168,7 @@ def test_nodes_are_upgraded_and_go_back_and_are_finalised_while_clients_work(tmp
 
         redis = nodes.redis("app")
         assert [redis("RPUSH", "large", "v" * 800_000) for _ in range(3)][-1] == 3
-        # A client of protocol 18 reads a collection only as one value.
-        read = "get large --output raw" if OLD_PROTOCOL == 18 else "call LRANGE large 0 2"
-        assert nodes.run(*read.split(), binary=OLD).count("v" * 800_000) == 3
+        assert nodes.run(*"call LRANGE large 0 2".split(), binary=OLD).count("v" * 800_000) == 3
 
         nodes.stop(3)
         nodes.start(3, binary=OLD)
@@ -215,7 +205,6 @@ def test_quorum_is_a_map_once_the_upgrade_is_finalised(tmp_path):
             nodes.stop(node)
             nodes.start(node)
             nodes.until_ready()
-        assert OLD_PROTOCOL >= 20 or not has_retry_replaced()
         nodes.run("upgrade", "finalize")
         # Replicas that have just started cannot vouch for the earlier attempts of a write.
         eventually(has_retry_replaced)
@@ -226,7 +215,6 @@ def test_quorum_is_a_map_once_the_upgrade_is_finalised(tmp_path):
                 assert ask(two, method, key, value) == ask(three, "GET", key, level="all")
 
 
-@pytest.mark.skipif(OLD_PROTOCOL != 21, reason="only that release has all idempotency keys, and no hidden receipts")
 def test_an_idempotency_key_holds_across_the_upgrade(tmp_path):
     def send(path, body, text, node=1):
         return nodes.http("POST", f"/v1/{path}", node=node, json=body, headers={"Idempotency-Key": text})
@@ -252,24 +240,6 @@ def test_an_idempotency_key_holds_across_the_upgrade(tmp_path):
         assert nodes.run("count", "--prefix", "idempotency:").strip() == "4"
 
 
-@pytest.mark.skipif(OLD_PROTOCOL > 20, reason="the earlier release knows the right")
-def test_the_right_for_backups_waits_for_the_upgrade_and_older_commands_still_work(tmp_path):
-    with Nodes(tmp_path, binary=OLD) as nodes:
-        nodes.run("put", "key", "value")
-        give = "user", "set", "admin", "--allow", "backup:*"
-        assert "restart it with the new binary" in nodes.run(*give, code=6)
-        for node in 1, 2, 3:
-            nodes.stop(node)
-            nodes.start(node)
-        nodes.until_ready()
-        assert "exists only after `quorate upgrade finalize`" in nodes.run(*give, code=2)
-        nodes.run("upgrade", "finalize")
-        nodes.run("backup", "create", "backups", login=nodes.user("keeper", "backup:*"))
-        assert "keeper" in nodes.run("user", "list", binary=OLD)
-        nodes.run("backup", "verify", "backups", binary=OLD)
-        nodes.run("backup", "create", "older", binary=OLD)
-
-
 def test_both_releases_found_a_cluster_together_and_join_it(tmp_path):
     with Nodes(tmp_path, started=False) as nodes:
         nodes.run("cert", *(f"n{node}={nodes.host(node)}" for node in (4, 5)))
@@ -279,7 +249,7 @@ def test_both_releases_found_a_cluster_together_and_join_it(tmp_path):
         nodes.start(3, "--init")
         nodes.until_ready()
         nodes.run("put", "key", "value", "--level", "all")
-        for node, member, mode, binary in (4, 1, "--auto", NEW), (5, 3, "--init", OLD):
+        for node, member, mode, binary in (4, 1, "--auto", NEW), (5, 3, "--auto", OLD):
             nodes.configure(node, [node])
             nodes.start(node, mode, "--join", f"{nodes.host(member)}:7400", binary=binary)
             nodes.until_ready()
@@ -288,138 +258,6 @@ def test_both_releases_found_a_cluster_together_and_join_it(tmp_path):
 
         nodes.lose(3)
         nodes.start(3, "--auto")
-        if OLD_PROTOCOL == 18:
-            eventually(lambda: "cannot rebuild it under its name" in nodes.log(3))
-            assert "n3 does not answer" in nodes.run("upgrade", "status")
-        else:
-            nodes.until_ready()
-            eventually(lambda: nodes.run("get", "key", "--level", "all", node=3, code=None) == "value")
-            assert versions(nodes) == (OLD_PROTOCOL, {(OLD_PROTOCOL, OLD_FORMAT), (NEW_PROTOCOL, OLD_FORMAT)})
-
-
-@pytest.mark.skipif(OLD_FORMAT > 12, reason="only data of format 12 are migrated")
-def test_nodes_are_killed_while_they_migrate_their_data(tmp_path):
-    count, begun, ended = 100_000, "building the repair index", "the repair index is complete"
-    (tmp_path / "rows.tsv").write_text("".join(f"key:{it}\t{it:0600}\n" for it in range(count)))
-    with Nodes(tmp_path, tls=False, binary=OLD) as nodes:
-
-        def kill_again_and_again(node):
-            """Returns how many kills came before the end of the migration."""
-            deadline, early = time.monotonic() + PATIENCE, 0
-            while begun not in nodes.log(node):
-                assert time.monotonic() < deadline
-                time.sleep(0.005)
-            while early < 8 and ended not in nodes.log(node):
-                nodes.kill(node)
-                early += 1
-                nodes.start(node)
-                time.sleep(random.uniform(0.1, 0.8))
-            return early
-
-        for node in 1, 2, 3:
-            nodes.stop(node)
-            nodes.start(node)
-            nodes.until_ready()
-        nodes.run("load", "rows.tsv", "--level", "all")
-        assert versions(nodes) == (OLD_PROTOCOL, {(NEW_PROTOCOL, OLD_FORMAT)})
-        with ThreadPoolExecutor() as pool:
-            kills = pool.map(kill_again_and_again, (1, 2, 3))
-            eventually(lambda: nodes.json("upgrade", "finalize", code=None)["outcome"] == "ok")
-            assert sum(kills) > 0
         nodes.until_ready()
-        assert versions(nodes) == FINALISED
-        assert f"{count}" in nodes.run("count", "--level", "all")
-        # A kill may come between the last page and its line in the log.
-        eventually(lambda: sum(ended in nodes.log(node) for node in (1, 2, 3)) >= 2)
-        # The scrub compares the index and the stored trees with the records.
-        nodes.run("scrub")
-        for node in 1, 2, 3:
-            assert "did not match" not in nodes.log(node)
-
-
-@pytest.mark.skipif(OLD_PROTOCOL >= 20, reason="the old release scans in reverse")
-def test_a_reverse_scan_waits_for_the_upgrade(tmp_path):
-    with Nodes(tmp_path, tls=False, binary=OLD) as nodes:
-        nodes.run("mput", "a", 1, "b", 2)
-        nodes.run("backup", "create", "backups", binary=OLD)
-        for node in 1, 2, 3:
-            assert "needs an upgraded cluster" in nodes.run("keys", "--reverse", code=None)
-            nodes.stop(node)
-            nodes.start(node)
-            nodes.until_ready()
-        eventually(lambda: nodes.json("upgrade", "finalize", code=None)["outcome"] == "ok")
-        nodes.run("del", "a")
-        nodes.run("backup", "restore", "backups", "--key", "a", "--only-missing")
-        eventually(lambda: nodes.run("keys", "--reverse", code=None).split()[:2] == ["b", "a"])
-
-
-def requests_of_version_21(kv, token):
-    """Each writes the key that it is given. An old node could apply some of them without the fence or the expiry."""
-    fenced = kv.using(fence=token)
-
-    def count_and_expire(transaction, key):
-        transaction.incr(key)
-        transaction.expire(key, 3600)
-
-    return {
-        "fenced": lambda key: fenced.transaction(lambda transaction: transaction.put(key, "1")),
-        "counted": lambda key: kv.incr(key, ttl=3600),
-        "appended": lambda key: kv.append(key, "1", ttl=3600),
-        "expired": lambda key: kv.transaction(lambda transaction: count_and_expire(transaction, key)),
-    }
-
-
-@pytest.mark.skipif(OLD_PROTOCOL >= 21, reason="the old release has these requests")
-def test_fenced_transactions_and_counts_with_an_expiry_wait_for_the_upgrade(tmp_path):
-    sys.path.append(site_packages())
-    quorate = importlib.import_module("quorate")
-    late, token = "1.5.1.1.4", "1.5.1.1.5"
-
-    def connect():
-        return quorate.Client(f"{nodes.host()}:7400", timeout=PATIENCE, connect_timeout=PATIENCE)
-
-    def over_http(node, name, fence=token):
-        step = {"op": "put", "value": "1"} if name == "fenced" else {"op": "incr", "ttl": "1h"}
-        path = f"/v1/transaction?fence={fence}" if name == "fenced" else "/v1/transaction"
-        return nodes.http("POST", path, node=node, json={"operations": [{"key": f"{name}:http", **step}]})
-
-    def is_refused(kv, node, name):
-        with pytest.raises(quorate.NotApplied, match="quorate upgrade"):
-            requests_of_version_21(kv.using(via=f"n{node}"), quorate.Token(token))[name](name)
-
-    def is_refused_over_http(node, name, is_new):
-        answer = over_http(node, name)
-        assert answer.status_code >= 400 and answer.json()["outcome"] == "not_applied", answer.text
-        # An old gateway gives no advice. It refuses the parameter or the field that it does not know.
-        assert not is_new or "quorate upgrade" in answer.text, answer.text
-
-    def all_are_refused(upgraded):
-        # A client repeats a refused request for some seconds, so all run at once.
-        with connect() as kv, ThreadPoolExecutor(18) as pool:
-            checks = []
-            for node in 1, 2, 3:
-                checks += [pool.submit(is_refused, kv, node, name) for name in requests_of_version_21(kv, None)]
-                is_new = node <= upgraded
-                checks += [pool.submit(is_refused_over_http, node, name, is_new) for name in ("fenced", "counted")]
-            for check in checks:
-                check.result()
-        assert nodes.json("count", "--level", "all")["keys"] == 0
-
-    with Nodes(tmp_path, tls=False, binary=OLD) as nodes:
-        all_are_refused(upgraded=0)
-        for node in 1, 2, 3:
-            nodes.stop(node)
-            nodes.start(node)
-            nodes.until_ready()
-            all_are_refused(upgraded=node)
-        # This client has connected before the upgrade was finalised.
-        with connect() as kv:
-            eventually(lambda: nodes.json("upgrade", "finalize", code=None)["outcome"] == "ok")
-            for name, request in requests_of_version_21(kv, quorate.Token(token)).items():
-                request(name)
-                assert kv.get(name) == b"1" and (kv.read(name).ttl is None) == (name == "fenced")
-                assert nodes.run("get", name, "--level", "linearizable", binary=OLD) == "1"
-            with pytest.raises(quorate.Fenced):
-                requests_of_version_21(kv, quorate.Token(late))["fenced"]("fenced")
-            assert over_http(1, "fenced").ok and over_http(2, "fenced", late).json()["fenced"]
-            assert over_http(3, "counted").ok and kv.read("counted:http").ttl
+        eventually(lambda: nodes.run("get", "key", "--level", "all", node=3, code=None) == "value")
+        assert versions(nodes) == (OLD_PROTOCOL, {(OLD_PROTOCOL, OLD_FORMAT), (NEW_PROTOCOL, OLD_FORMAT)})

@@ -144,29 +144,6 @@ def test_a_new_cluster_of_the_same_name_does_not_build_on_the_old_one(tmp_path):
                 nodes.lose(node)
 
 
-def test_a_cluster_at_version_18_is_scanned_with_a_notice(tmp_path):
-    with Nodes(tmp_path, tls=False, started=False) as old:
-        shutil.unpack_archive(ROOT / "tests/releases/81f9de0/cluster.tar.gz", tmp_path)
-        # The nodes have stored their addresses. `tests/processes/releases.rs` claims them in the same way.
-        with eventually(claim_fixture), old:
-            login = {"CLUSTER": "127.81.12.1:24600"}
-            for node in 1, 2, 3:
-                old.start(node)
-            eventually(lambda: "error" not in old.run("count", "--level", "all", login=login, code=None))
-            assert "is not of one instant" in old.run("backup", "create", "backups", login=login)
-            old.run("upgrade", "finalize", "--config", "n1.toml", login=login)
-            assert "one instant" not in old.run("backup", "create", "backups", login=login)
-        scanned, instant = old.json("backup", "list", "backups")["backups"]
-        assert (scanned["one_instant"], instant["one_instant"], instant["needs"]) == (False, True, [])
-        assert scanned["keys"] == instant["keys"]
-
-
-def claim_fixture():
-    with contextlib.suppress(OSError):
-        return socket.create_server(("127.81.12.9", 24600))
-    return None
-
-
 def test_pruning_keeps_what_the_rule_names_and_what_that_needs(tmp_path):
     def pruned(*rule):
         return [it["number"] for it in nodes.json("backup", "prune", "backups", *rule)["backups"]]

@@ -16,9 +16,6 @@ use crate::membership::bucket::dropped_copies;
 use crate::membership::layout::{holds_keys, ranges};
 use crate::output::json;
 
-/// The assumed rate of anti-entropy on a small machine. `quorate status` later uses the measured rate.
-const RECORDS_A_SECOND: u64 = 4_000;
-const BYTES_A_SECOND: u64 = 10 << 20;
 /// The assumed rate of a bulk copy without a limit: about a gigabit link.
 const UNLIMITED_BYTES_A_SECOND: u64 = 100 << 20;
 
@@ -82,11 +79,8 @@ fn transfer(routes: &[Route], serving: &[Status], layout: &Layout) -> Vec<String
     let held = sum(|status| status.partitions).max(1);
     let (bytes, records) = (sum(|status| status.disk_bytes) / held, sum(|status| status.records) / held);
     // Nodes pull in parallel. Each step of rebalancing adds about a second.
-    let copying = if layout.has_move_rate() {
-        most * bytes.max(records * RECORD_BYTES_MIN) / layout.move_rate().map_or(UNLIMITED_BYTES_A_SECOND, u64::from)
-    } else {
-        (most * records / RECORDS_A_SECOND).max(most * bytes / BYTES_A_SECOND)
-    };
+    let copying =
+        most * bytes.max(records * RECORD_BYTES_MIN) / layout.move_rate().map_or(UNLIMITED_BYTES_A_SECOND, u64::from);
     let steps = copies.div_ceil(moving_max(layout, bytes.max(records * RECORD_BYTES_MIN)) as u64);
     let time = format_duration(Duration::from_secs(copying + steps));
     let all = format!("{copies} copies of partitions move, about {} MiB in roughly {time}", (copies * bytes) >> 20);

@@ -2,13 +2,13 @@
 
 use bytesize::ByteSize;
 use quorate_client::Client;
-use quorate_protocol::membership::layout::{LayoutChange, LayoutRefusal};
+use quorate_protocol::membership::layout::LayoutChange;
 use serde_json::json;
 
 use crate::args::globals::Output;
 use crate::error::CliError;
 use crate::error::exit::Exit;
-use crate::membership::layout::{self, LayoutError, Secret};
+use crate::membership::layout::{self, Secret};
 use crate::output;
 
 pub(super) async fn run(
@@ -18,9 +18,6 @@ pub(super) async fn run(
     output: Output,
 ) -> Result<Exit, CliError> {
     let (_, mut layout) = layout::newest(client).await?;
-    if !layout.has_move_rate() {
-        return Err(LayoutError::from(LayoutRefusal::NoMoveRate).into());
-    }
     if let Some(ByteSize(rate)) = rate {
         layout = layout::change(client, secret.key()?.as_ref(), |_| Ok(LayoutChange::MoveRate(rate))).await?;
     }

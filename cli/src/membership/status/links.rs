@@ -11,7 +11,7 @@ use crate::output::json;
 
 /// Asks these nodes about their links. Returns one warning for each impaired node.
 pub(crate) async fn warnings(client: &Client, asked: impl Iterator<Item = NodeId>) -> Vec<String> {
-    let report_of = async |node| Some((node, client.links_of(node).await.ok()??));
+    let report_of = async |node| Some((node, client.links_of(node).await.ok()?));
     let (mut slow, mut cut) = (BTreeMap::<NodeId, (u64, Vec<NodeId>)>::new(), Vec::new());
     let reports = Vec::from_iter(join_all(asked.map(report_of)).await.into_iter().flatten());
     let half = reports.len() / 2;

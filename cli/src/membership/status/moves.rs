@@ -34,7 +34,7 @@ impl RebalanceFields {
     pub(super) async fn ask(client: &Client, layout: &Layout, (moved, in_ms): (u64, u64), silent: &[NodeId]) -> Self {
         let left = layout::left(layout) as u64;
         let asked = layout.members().keys().copied().filter(|node| left > 0 && !silent.contains(node));
-        let ask = |node| async move { Some((node, client.move_progress_of(node).await.ok()??)) };
+        let ask = |node| async move { Some((node, client.move_progress_of(node).await.ok()?)) };
         let reports: BTreeMap<_, _> = join_all(asked.map(ask)).await.into_iter().flatten().collect();
         let lacking = lacking(layout, &reports);
         let lacks_source = layout.safety(|node| !silent.contains(&node)).unavailable > 0;

@@ -56,7 +56,7 @@ pub(super) async fn long_poll(watch: Watch, Ask { node, since, epoch, waits }: A
         let (context, micros_left) =
             (call_context(LONG_POLL_TIMEOUT), if waits { micros(LONG_POLL_TIMEOUT) } else { 0 });
         let call = async {
-            if let Some(epoch) = epoch.filter(|_| channel.version.has_narrow_watches()) {
+            if let Some(epoch) = epoch {
                 let heard = channel.calls.follow(context, FollowRequest { followed, since, epoch, micros_left }).await;
                 return Some(heard.ok()?.map(|(news, replicas)| (news, Some(replicas))));
             }

@@ -78,9 +78,6 @@ async fn write(session: &Session, key: &Bytes, body: Body, options: Options<'_>)
     let write = options.context.iter().fold(fitting(options.bucket.clone(), name).write(key, body), Write::context);
     let write = name.iter().map(|name| name.op).fold(options.ttl.into_iter().fold(write, Write::ttl), Write::op_id);
     let written = write.await.map_err(|error| judged(error, name))?;
-    if written.token().is_some() {
-        session.caller.gateway.recent.note(key);
-    }
     options.answer(Reply::bulk(written.context()))
 }
 
@@ -92,7 +89,6 @@ pub(crate) async fn cas(session: &mut Session, args: &[Bytes]) -> Answer {
     let cas = fitting(options.bucket.clone(), name).cas(&args[0]).expect(expect).write(body);
     let cas = options.ttl.into_iter().fold(cas, Change::ttl);
     let cas = name.iter().map(|name| name.op).fold(cas, Change::op_id).await.map_err(|error| judged(error, name))?;
-    session.caller.gateway.recent.note(&args[0]);
     match cas {
         Cas::Applied { token } => options.answer(Reply::bulk(token)),
         Cas::Conflict { current } => {

@@ -65,9 +65,6 @@ fn flush_within(space: &mut Workspace, dbs: &[usize], args: &[Bytes]) -> Answer 
 }
 
 async fn remove_all(caller: &Arc<Caller>, dbs: &[usize]) -> Answer {
-    if !caller.gateway.version().has_large_transactions() {
-        return delete_key_by_key(caller, dbs).await;
-    }
     if count(caller, dbs, FEW_KEYS + 1).await? <= FEW_KEYS {
         let all = dbs.to_vec();
         match caller.transact(JobKind::Commands, Vec::new(), move |space| delete_listed(space, &all)).await {
@@ -133,7 +130,7 @@ async fn clear(caller @ Caller { gateway, .. }: &Caller, dbs: &[usize]) -> Answe
 async fn delete_key_by_key(caller: &Caller, dbs: &[usize]) -> Answer {
     let callers = Vec::from_iter(dbs.iter().map(|db| with_hidden(caller, *db)));
     let deletes = |caller: Arc<Caller>| {
-        let keys = caller.bucket_for(None).keys().stream();
+        let keys = caller.bucket_for_scans().keys().stream();
         keys.map(move |key| delete_key(Arc::clone(&caller), key))
     };
     write_each(iter(callers).flat_map(deletes).boxed()).await.map(|_| OK)
@@ -145,6 +142,5 @@ async fn delete_key(caller: Arc<Caller>, key: Result<Bytes, ClientError>) -> Ans
         return caller.run_one(OnKeys { step: del, method: Method::Merge, shape: Shape::One }, &[key]).await.answer;
     }
     caller.bucket.delete(&key).at_level(Level::Linearizable).await?;
-    caller.gateway.recent.note(&key);
     Ok(OK)
 }

@@ -129,8 +129,7 @@ impl Caller {
             yield_if_due(begun).await;
             if is_wanted && options.wanted_type.is_some() {
                 let cell = |siblings: &[Sibling]| Ok(Cell::new(newest(siblings), 0));
-                is_wanted =
-                    options.wants(&peek(&self.bucket_for(Some(&key)), &key, cell, |cell| type_of(cell, &[])).await?);
+                is_wanted = options.wants(&peek(&self.bucket, &key, cell, |cell| type_of(cell, &[])).await?);
             }
             found.extend(is_wanted.then_some(Reply::Bulk(key)));
         }
@@ -138,7 +137,7 @@ impl Caller {
     }
 
     async fn matching(&self, pattern: &[u8]) -> Answer {
-        let mut keys = self.bucket_for(None).keys().prefix(glob::prefix(checked(pattern)?)).stream();
+        let mut keys = self.bucket_for_scans().keys().prefix(glob::prefix(checked(pattern)?)).stream();
         let (mut found, mut held) = (Vec::new(), self.slot.hold(0));
         while let Some(key) = keys.try_next().await? {
             let begun = Instant::now();
@@ -155,7 +154,7 @@ impl Caller {
     }
 
     async fn count(&self) -> Result<u64, Error> {
-        let bucket = self.bucket_for(None);
+        let bucket = self.bucket_for_scans();
         // These scans also check that the caller may read the whole bucket.
         let sampled = 0..SAMPLED_PARTITIONS.min(self.gateway.client.ring().partitions().count());
         let sample = |partition| bucket.keys().partition(PartitionId(partition)).limit(SAMPLED_KEYS).count();
@@ -181,7 +180,7 @@ impl Caller {
             None => first..all.count(),
         };
         if cursor == 0 && !prefix.is_empty() && partitions.len() > 1 {
-            let few = self.collect(self.bucket_for(None).keys().prefix(prefix).limit(count as u64 + 1)).await?;
+            let few = self.collect(self.bucket_for_scans().keys().prefix(prefix).limit(count as u64 + 1)).await?;
             if few.len() <= count {
                 return Ok((0, few));
             }
@@ -216,7 +215,7 @@ impl Caller {
 
     /// The keys of a partition with the lowest hashes `from` one on, and the first hash that is left out.
     async fn by_hash(&self, partition: u16, prefix: &[u8], from: u16) -> Result<(Option<u16>, Vec<Bytes>), Error> {
-        let mut keys = self.bucket_for(None).keys().partition(PartitionId(partition)).prefix(prefix).stream();
+        let mut keys = self.bucket_for_scans().keys().partition(PartitionId(partition)).prefix(prefix).stream();
         let (mut found, mut count, mut next) = (BTreeMap::new(), 0, None);
         while let Some(key) = keys.try_next().await? {
             let hash = u16::from_le_bytes(*blake3::hash(&key).as_bytes().first_chunk().expect("32 bytes"));
@@ -245,7 +244,7 @@ impl Caller {
         after: Option<Bytes>,
         limit: usize,
     ) -> Result<(u16, Vec<Bytes>), Error> {
-        let scan = self.bucket_for(None).keys().partition(PartitionId(partition)).prefix(prefix).limit(limit as u64);
+        let scan = self.bucket_for_scans().keys().partition(PartitionId(partition)).prefix(prefix).limit(limit as u64);
         Ok((partition, self.collect(after.into_iter().fold(scan, |scan, key| scan.after(key))).await?))
     }
 

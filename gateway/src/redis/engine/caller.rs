@@ -137,19 +137,11 @@ impl Caller {
         DirectRead { principal, bucket, key, level: self.level, outlines: false, shows_newest }
     }
 
-    /// The bucket, at the level for reading `key` now, or all keys if None. See [`super::recent`].
-    pub(crate) fn bucket_for(&self, key: Option<&[u8]>) -> Cow<'_, Bucket> {
-        // A scan at `linearizable` reads each key by itself. One at `quorum` does so only for keys that are undecided,
-        // or on which the replicas disagree, and finds the same keys.
-        if key.is_none() && self.is_linearizable() && self.gateway.version().marks_undecided() {
-            return Cow::Owned(self.bucket.clone().at_level(Level::Quorum));
-        }
-        let is_raised = self.level.is_none_or(|level| level == Level::Quorum)
-            && self.gateway.recent.has(key)
-            && !self.gateway.version().marks_undecided()
-            && self.base_level() == Some(Level::Quorum);
-        if is_raised {
-            Cow::Owned(self.bucket.clone().at_level(Level::Linearizable))
+    /// The bucket, at the level for a scan. A scan at `linearizable` reads each key by itself. One at `quorum` does so
+    /// only for keys that are undecided, or on which the replicas disagree, and finds the same keys.
+    pub(crate) fn bucket_for_scans(&self) -> Cow<'_, Bucket> {
+        if self.is_linearizable() {
+            Cow::Owned(self.bucket.clone().at_level(Level::Quorum))
         } else {
             Cow::Borrowed(&self.bucket)
         }

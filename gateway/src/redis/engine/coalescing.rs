@@ -102,7 +102,7 @@ impl Caller {
             }
         };
         match role {
-            Ok(_first) => send(&self.gateway, &self.bucket, key, change).await,
+            Ok(_first) => send(&self.bucket, key, change).await,
             Err(receiver) => receiver.await.unwrap_or(Err(SHUTTING_DOWN)),
         }
     }
@@ -128,7 +128,7 @@ async fn work(gateway: Arc<Gateway>, bucket: Bucket, name: QueueKey, mut waiting
     loop {
         let answered = waiting.len();
         while let Some((count, change)) = coalesce(&mut waiting) {
-            let mut sum = send(&gateway, &bucket, &name.key, change).await;
+            let mut sum = send(&bucket, &name.key, change).await;
             gateway.count_shared(name.db, &name.key, count);
             for (change, sender) in waiting.drain(..count).rev() {
                 let _its_client_may_have_left = sender.send(sum.clone());
@@ -171,18 +171,14 @@ fn coalesce(waiting: &mut Vec<Waiting>) -> Option<(usize, Blind)> {
     (1..).zip(sums).last()
 }
 
-async fn send(gateway: &Gateway, bucket: &Bucket, key: &Bytes, change: Blind) -> Sum {
-    let (sum, is_linearizable) = match change {
-        Blind::Write(body) => (None, bucket.write_here(key, body).await?.is_some()),
+async fn send(bucket: &Bucket, key: &Bytes, change: Blind) -> Sum {
+    match change {
+        Blind::Write(body) => Ok(bucket.write_here(key, body).await.map(|_| None)?),
         Blind::Add(amount) => match bucket.incr(key, amount).await {
-            Err(error) if is_inapplicable(&error) => (None, false),
-            sum => (Some(sum?), true),
+            Err(error) if is_inapplicable(&error) => Ok(None),
+            sum => Ok(Some(sum?)),
         },
-    };
-    if is_linearizable {
-        gateway.recent.note(key);
     }
-    Ok(sum)
 }
 
 #[cfg(test)]

@@ -350,7 +350,7 @@ fn checked_copy(caller: &Caller, name: &Name, token: Option<Token>, siblings: &[
 
 fn copy(caller: Option<&Caller>, name: &Name, token: Option<Token>, siblings: &[Sibling]) -> Copy {
     let mut cell = Cell::new(newest(siblings), 0);
-    let paging = caller.filter(|caller| caller.gateway.version().has_pages());
-    cell.trial = paging.map(|it| Trial::on(Draft::new(&it.gateway, name.clone(), token, it.shows_newest())));
+
+    cell.trial = caller.map(|it| Trial::on(Draft::new(&it.gateway, name.clone(), token, it.shows_newest())));
     Copy { charged: Usage { peak_bytes: cell.bytes(), ..Usage::default() }, cell, token, may_be_stale: false }
 }

@@ -86,7 +86,7 @@ pub(super) fn is_due(node: &Node<impl Env>, layout: &Layout, group: Group) -> bo
 }
 
 fn jobs(node: &Node<impl Env>, layout: &Layout, group: Group, placed: &Placed) -> Vec<Job> {
-    let is_on = layout.has_move_rate() && node.settings.timing.copy_for > 0;
+    let is_on = node.settings.timing.copy_for > 0;
     if !is_on || group == Group::OF_LAYOUT || !placed.is_newcomer(node.me()) {
         return Vec::new();
     }

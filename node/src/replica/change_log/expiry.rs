@@ -39,7 +39,7 @@ pub(crate) fn is_abreast_of_peers(node: &Node<impl Env>, logged_ms: u64) -> bool
 impl BucketLogs {
     /// Logs the next keys that have expired. Returns the time by which all are logged, and whether more are due.
     pub(crate) async fn log_expired(&self, node: &Node<impl Env>, partition: PartitionId) -> (u64, bool) {
-        if !node.layout().version().logs_expiry() || node.options().has(Defect::ExpiryNotLogged) {
+        if node.options().has(Defect::ExpiryNotLogged) {
             return (u64::MAX, false);
         }
         let mut logged = self.part(partition).expired.lock().await;

@@ -14,7 +14,7 @@ use quorate_protocol::notes::Mark;
 use quorate_protocol::pages::{Fault, Page, PageId, Pager, Shape, WorkingSet};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
-use quorate_protocol::{Context, Defect, ProtocolVersion, Siblings, Tick};
+use quorate_protocol::{Context, Defect, Siblings, Tick};
 use quorate_ring::NodeId;
 
 use super::{checked, pins};
@@ -193,7 +193,7 @@ pub(crate) fn about(key: &StorageKey, request: PagesRequest) -> TaskRequest {
 /// The other replicas of a key that are up, the nearest first.
 pub(crate) fn other_replicas(node: &Node<impl Env>, key: &StorageKey) -> Vec<NodeId> {
     let mut peers = node.layout().of_part(key.part()).map_or(Vec::new(), |placed| placed.homes.iter().collect());
-    peers.retain(|peer| *peer != node.me() && node.version_with(*peer).is_some_and(ProtocolVersion::has_pages));
+    peers.retain(|peer| *peer != node.me() && node.version_with(*peer).is_some());
     peers.sort_by_cached_key(|peer| node.peers.distance(*peer));
     peers
 }

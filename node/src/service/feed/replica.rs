@@ -145,7 +145,7 @@ async fn answer_as(node: &Node<impl Env>, request: ChangesRequest, is_followed: 
 
 /// Whether the followed replica asks witnesses.
 pub(super) fn has_witnesses(node: &Node<impl Env>) -> bool {
-    node.layout().version().has_witnesses() && !node.options().has(Defect::NoWitness)
+    !node.options().has(Defect::NoWitness)
 }
 
 /// A key's record as of the last sync.

@@ -74,7 +74,7 @@ pub enum Wanted {
     Outlines,
     /// The versions with their values.
     Values,
-    /// Only a digest of each outline. Since version 21.
+    /// Only a digest of each outline.
     Digests,
 }
 

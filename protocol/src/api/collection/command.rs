@@ -25,7 +25,7 @@ pub enum Command {
         /// Whether an entry whose value changes counts as new.
         counts_changed: bool,
     },
-    /// Removes fields or members, and returns how many of them existed. On a list, from cluster version 19 on, the
+    /// Removes fields or members, and returns how many of them existed. On a list, the
     /// command removes the entries at the given decimal indexes.
     Remove {
         /// The kind of the collection.

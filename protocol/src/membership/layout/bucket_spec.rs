@@ -91,8 +91,7 @@ impl BucketSpec {
         [replicas, write_mode, format!("--level {}", self.level())].into_iter().chain(others).collect()
     }
 
-    /// Returns the layout change that creates the bucket, or sets its properties. The change is one of version 18
-    /// unless regions change.
+    /// Returns the layout change that creates the bucket, or sets its properties.
     #[must_use]
     pub fn change(self, layout: &Layout, is_new: bool) -> LayoutChange {
         match (layout.regions.spec(&self.properties) == self, is_new) {
@@ -104,15 +103,6 @@ impl BucketSpec {
 }
 
 impl Regions {
-    /// Returns the regions as they are shown to a client that speaks only `version`. An old client sees `quorum` in
-    /// place of `within:T`.
-    #[must_use]
-    pub fn for_client_of(&self, version: crate::ProtocolVersion) -> Self {
-        let mut regions = self.clone();
-        regions.scopes.retain(|_, scope| scope.level(Level::Quorum).since() <= version);
-        regions
-    }
-
     /// Returns all settings of a bucket.
     pub fn spec(&self, bucket: &BucketProperties) -> BucketSpec {
         let (copies, scope) = (self.copies.get(&bucket.id).cloned(), Scope::of(self.level(bucket)));

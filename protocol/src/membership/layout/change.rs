@@ -60,9 +60,9 @@ pub enum LayoutChange {
     MoveRate(u64),
     /// Regions change.
     Region(RegionChange),
-    /// Sets the change feed of a bucket. Since version 20.
+    /// Sets the change feed of a bucket.
     Feed(FeedChange),
-    /// Sets `heal_after`, in milliseconds; 0 turns self-healing off. Since version 21.
+    /// Sets `heal_after`, in milliseconds; 0 turns self-healing off.
     HealAfter(u64),
     /// Names the copies that a bucket makes as soon as it has the nodes. Since version 22; before, it changes nothing.
     WantCopies {
@@ -77,23 +77,7 @@ impl LayoutChange {
     /// Returns the first protocol version that has this change.
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
-        match self {
-            Self::Member(_)
-            | Self::CreateBucket(_)
-            | Self::SetBucket(_)
-            | Self::Pause(_)
-            | Self::Recover { .. }
-            | Self::Abort
-            | Self::RaiseEpoch(_) => ProtocolVersion::V18,
-            Self::Access(change) => change.since(),
-            Self::Feed(_) => ProtocolVersion::V20,
-            Self::HealAfter(_) => ProtocolVersion::V21,
-            Self::WantCopies { .. } => ProtocolVersion::V22,
-            Self::Region(RegionChange::Place { bucket, .. }) => bucket.level().since().max(ProtocolVersion::V19),
-            Self::Finalize(_) | Self::Rebuild(_) | Self::Clear(_) | Self::MoveRate(_) | Self::Region(_) => {
-                ProtocolVersion::V19
-            }
-        }
+        if matches!(self, Self::WantCopies { .. }) { ProtocolVersion::V22 } else { ProtocolVersion::OLDEST }
     }
 }
 
@@ -118,20 +102,20 @@ pub enum LayoutRefusal {
     /// A bucket is not cleared, or not everywhere. Only upon [`LayoutChange::Clear`].
     #[error(transparent)]
     Clear(#[from] ClearRefusal),
-    /// The cluster version has no move rate. Only upon [`LayoutChange::MoveRate`].
-    #[error("moves have a rate only after the upgrade is finalised: run `quorate upgrade finalize`")]
+    /// Only a node of 0.1.3 says this, in a cluster that has not finalised that release.
+    #[error("the cluster is older than its nodes of 0.1.3: restart all nodes at once, with this release")]
     NoMoveRate,
-    /// The change of regions is refused, or regions could not keep their copies. Since version 19.
+    /// The change of regions is refused, or regions could not keep their copies.
     #[error(transparent)]
     Region(#[from] RegionRefusal),
-    /// The cluster version has no change feeds. Since version 20.
-    #[error("a bucket can have a change feed, or the level within:T, only after `quorate upgrade finalize`")]
+    /// Only a node of 0.1.3 says this, in a cluster that has not finalised that release.
+    #[error("the cluster is older than its nodes of 0.1.3: restart all nodes at once, with this release")]
     NoFeeds,
     /// The retention of a change feed is out of range. Only a [`LayoutChange::Feed`] is refused for this reason.
     #[error("a change feed keeps its entries for 1s to 366 days")]
     FeedRetention,
-    /// The cluster version has no self-healing. Only upon [`LayoutChange::HealAfter`].
-    #[error("a cluster heals by itself only after the upgrade is finalised: run `quorate upgrade finalize`")]
+    /// Only a node of 0.1.3 says this, in a cluster that has not finalised that release.
+    #[error("the cluster is older than its nodes of 0.1.3: restart all nodes at once, with this release")]
     NoHealing,
 }
 
@@ -339,7 +323,7 @@ impl Layout {
             }
             // A recovery may leave a region with too few nodes.
             LayoutChange::Recover { lost, jump } => return Ok(self.recovered(lost, *jump)?),
-            LayoutChange::MoveRate(rate) => self.with_move_rate(*rate)?,
+            LayoutChange::MoveRate(rate) => self.with_move_rate(*rate),
             LayoutChange::Feed(change) => self.with_feed(change)?,
             LayoutChange::HealAfter(after_ms) => self.with_heal_after(*after_ms)?,
             LayoutChange::WantCopies { bucket, copies } => self.with_wanted_copies(bucket, *copies)?,
@@ -363,9 +347,6 @@ impl Layout {
             && self.buckets.get(&bucket.id()).is_none_or(|known| known.name != *bucket)
         {
             return Err(BucketRefusal::NoBucket { bucket: bucket.clone() }.into());
-        }
-        if change.since() > self.version {
-            return Err(AccessRefusal::NoBackupRight.into());
         }
         let access = Arc::new(self.access.changed(change)?);
         let set = |next: &mut Self| std::mem::replace(&mut next.access, access) != next.access;
@@ -400,7 +381,7 @@ impl Layout {
             // Groups that were left out as unused are dated as if they had been there. A later date would make replicas
             // take their keys for moved, and distrust what they remember of retried writes.
             let buckets = Buckets::Keeping(bucket.replicas);
-            if self.version.omits_unused_groups() && !self.groups.contains_key(&buckets) {
+            if !self.groups.contains_key(&buckets) {
                 let last_move = self.iter().map(|(_, placed)| placed.since).max().unwrap_or(next.epoch);
                 next.groups.get_mut(&buckets).into_iter().flatten().for_each(|placed| placed.since = last_move);
             }
@@ -413,10 +394,10 @@ impl Layout {
         Ok(self.after(add).expect("it is new"))
     }
 
-    /// Since version 21, removes the groups of the replica counts that no bucket has, unless `is_kept`. They would be
+    /// Removes the groups of the replica counts that no bucket has, unless `is_kept`. They would be
     /// seven eighths of the layout. One set of groups stays in any case, because it has the number of partitions.
     pub(super) fn drop_unused_groups(&mut self, is_kept: impl Fn(&Buckets) -> bool) {
-        if self.version.omits_unused_groups() && !self.buckets.is_empty() {
+        if !self.buckets.is_empty() {
             let is_needed = |replicas: u8| replicas == 0 || self.buckets.values().any(|it| it.replicas == replicas);
             self.groups.retain(|buckets, _| {
                 !matches!(buckets, Buckets::Keeping(replicas) if !is_needed(*replicas)) || is_kept(buckets)

@@ -28,7 +28,7 @@ impl Layout {
         let others = self.groups_by_bucket().filter(|(it, _)| *it != clear.keyspace);
         let unheard = BTreeMap::from_iter(others.filter_map(|(it, _)| Some((it, self.silent_majority(it, answered)?))));
         let spared = if unheard.is_empty() { self.spared(clear, answered) } else { BTreeSet::new() };
-        let can_search = self.version.spares_lost_buckets() && !unheard.contains_key(&register::BUCKET);
+        let can_search = !unheard.contains_key(&register::BUCKET);
         let for_others = unheard.values().next().copied().filter(|_| !can_search);
         let needed = for_others.or_else(|| self.silent_quorum(clear.keyspace, &(answered | &spared)));
         needed.map_or(Ok(ClearPlan { unheard, spared }), Err)
@@ -59,7 +59,7 @@ impl Layout {
     /// `answered`. Writes that these nodes still accept are removed with the bucket, as was asked.
     fn spared(&self, clear: &Clear, answered: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let all = || self.placements(clear.keyspace).map(|placed| placed.homes.old());
-        let may_spare = clear.removes && self.version.spares_lost_buckets() && all().all(|old| old.len() == 1);
+        let may_spare = clear.removes && all().all(|old| old.len() == 1);
         all().map(|old| old.as_slice()[0]).filter(|node| may_spare && !answered.contains(node)).collect()
     }
 

@@ -8,7 +8,8 @@
 //! later:      the same | wanted
 //! ```
 //!
-//! Nothing is appended to a layout of 18: a node of 18 would ignore it, and drop it with the next change.
+//! Layouts of 18 to 20 are only read. Their bytes lie in Paxos states, which no node may rewrite alone. So each node
+//! [migrates](Layout::migrated) such a layout whenever it decodes one, and all nodes get the same result.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,6 +23,9 @@ use crate::ProtocolVersion;
 
 /// A reserved value that is the origin of no cluster. In the encoding, a version follows this value.
 const RESERVED: u64 = u64::MAX;
+
+/// The version of a layout whose encoding names none.
+const UNVERSIONED: ProtocolVersion = ProtocolVersion(18);
 
 /// Most values that the decoder reads.
 const PARTS_MAX: usize = 11;
@@ -51,18 +55,9 @@ impl Serialize for Layout {
             wanted,
         } = self;
         let body = (epoch, members, headroom, gone, groups, buckets, is_paused, members_before, access, epoch_floor);
-        if *version == ProtocolVersion::V18 {
-            (origin, body).serialize(serializer)
-        } else {
-            let regions = (regions, ListRegions::of(self));
-            let all = (RESERVED, version, origin, body, rebuilt, keyspaces, move_rate, regions);
-            match *version {
-                ProtocolVersion::V19 => all.serialize(serializer),
-                ProtocolVersion::V20 => (all, (uninformed, feeds)).serialize(serializer),
-                ProtocolVersion::V21 => (all, (uninformed, feeds), healing).serialize(serializer),
-                _ => (all, (uninformed, feeds), healing, wanted).serialize(serializer),
-            }
-        }
+        let regions = (regions, ListRegions::of(self));
+        let all = (RESERVED, version, origin, body, rebuilt, keyspaces, move_rate, regions, uninformed, feeds, healing);
+        if version.has_wanted_copies() { (all, wanted).serialize(serializer) } else { all.serialize(serializer) }
     }
 }
 
@@ -84,8 +79,8 @@ impl<'de> Visitor<'de> for AnyVersion {
     fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Layout, A::Error> {
         let first = next(&mut parts)?;
         let is_versioned = first == RESERVED;
-        let version = if is_versioned { next(&mut parts)? } else { ProtocolVersion::V18 };
-        if !version.is_known() || is_versioned == (version == ProtocolVersion::V18) {
+        let version = if is_versioned { next(&mut parts)? } else { UNVERSIONED };
+        if version > ProtocolVersion::NEWEST || is_versioned != (version > UNVERSIONED) {
             return Err(de::Error::custom(format_args!("a layout of cluster version {version}")));
         }
         let origin = if is_versioned { next(&mut parts)? } else { first };
@@ -95,7 +90,7 @@ impl<'de> Visitor<'de> for AnyVersion {
         let keyspaces = if is_versioned { next(&mut parts)? } else { Default::default() };
         let move_rate = if is_versioned { next(&mut parts)? } else { None };
         let (regions, lists): (_, ListRegions) = if is_versioned { next(&mut parts)? } else { Default::default() };
-        let (uninformed, feeds) = if version >= ProtocolVersion::V20 { next(&mut parts)? } else { Default::default() };
+        let (uninformed, feeds) = if version.0 >= 20 { next(&mut parts)? } else { Default::default() };
         let healing = if version >= ProtocolVersion::V21 { next(&mut parts)? } else { Default::default() };
         let wanted = if version >= ProtocolVersion::V22 { next(&mut parts)? } else { Default::default() };
         let layout = Layout {
@@ -120,6 +115,7 @@ impl<'de> Visitor<'de> for AnyVersion {
             healing,
             wanted,
         };
+        let layout = if version.is_known() { layout } else { layout.migrated() };
         lists.add_to(layout).ok_or_else(|| de::Error::custom("a layout has regions that do not fit its replicas"))
     }
 }

@@ -77,9 +77,6 @@ impl Layout {
         if known.map_or(0, |feed| feed.keep_ms) == keep_ms {
             return Ok(self.clone());
         }
-        if !self.version.has_feeds() {
-            return Err(LayoutRefusal::NoFeeds);
-        }
         if keep_ms > 0 && !Feed::KEEP_MS.contains(&keep_ms) {
             return Err(LayoutRefusal::FeedRetention);
         }

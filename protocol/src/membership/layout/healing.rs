@@ -45,9 +45,9 @@ pub(super) struct Healing {
 }
 
 impl Healing {
-    /// Returns the settings of a cluster that is founded at `version`.
-    pub(super) fn founded_at(version: ProtocolVersion) -> Self {
-        Self { after_ms: if version.has_self_healing() { DEFAULT_MILLIS } else { 0 }, ..Self::default() }
+    /// Returns the settings of a cluster that is new.
+    pub(super) fn founded() -> Self {
+        Self { after_ms: DEFAULT_MILLIS, ..Self::default() }
     }
 
     /// Turns healing on for a cluster that rises to `version`, unless an operator is known to have turned it off.
@@ -195,9 +195,6 @@ impl Layout {
     }
 
     pub(super) fn with_heal_after(&self, after_ms: u64) -> Result<Self, LayoutRefusal> {
-        if !self.version.has_self_healing() {
-            return Err(LayoutRefusal::NoHealing);
-        }
         let after_ms = if after_ms == 0 { OFF_MILLIS } else { after_ms };
         let set = |next: &mut Self| std::mem::replace(&mut next.healing.after_ms, after_ms) != after_ms;
         Ok(self.after(set).unwrap_or_else(|| self.clone()))

@@ -37,8 +37,8 @@ pub struct Clear {
 /// Why a clear or a removal has not succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Error)]
 pub enum ClearRefusal {
-    /// The cluster version has no keyspaces. Nothing was changed.
-    #[error("buckets can be cleared and removed only after `quorate upgrade finalize`")]
+    /// Only a node of 0.1.3 says this, in a cluster that has not finalised that release.
+    #[error("the cluster is older than its nodes of 0.1.3: restart all nodes at once, with this release")]
     NotFinalized,
     /// The bucket `default` always exists. Nothing was changed.
     #[error("the bucket default cannot be removed; `quorate bucket clear default` deletes its keys")]
@@ -61,7 +61,7 @@ pub enum ClearRefusal {
         /// One of the replicas that have not answered.
         node: NodeId,
     },
-    /// A node would take writes for the removed bucket of this name. Nothing was created. Since version 20.
+    /// A node would take writes for the removed bucket of this name. Nothing was created.
     #[error(
         "{node} may still serve the removed bucket of this name, and its writes would be lost. Start {node} or give it \
          up as lost, or choose another name"
@@ -146,9 +146,6 @@ impl Layout {
     /// Takes the first step of a clear: marks the keyspace as closing. Returns the same layout if the keyspace is
     /// already closing, or the clear is done.
     pub(super) fn closed(&self, clear: &Clear) -> Result<Self, LayoutRefusal> {
-        if !self.version.has_clears() {
-            return Err(ClearRefusal::NotFinalized.into());
-        }
         if clear.removes && clear.bucket.as_str() == BucketName::DEFAULT {
             return Err(ClearRefusal::IsDefault.into());
         }
@@ -233,10 +230,9 @@ mod tests {
         // The number of a name may be one that is counted later.
         let (carts, low) = (bucket("carts"), BucketProperties { id: BucketId(2), ..bucket("low") });
         let old = Layout::found(spec, [], [bucket("default"), carts.clone(), low.clone()]).expect("a ring");
-        let (mut layout, mut retired) = (old.founded_at(ProtocolVersion::V19), BTreeSet::new());
+        let (mut layout, mut retired) = (old.founded_at(ProtocolVersion::OLDEST), BTreeSet::new());
         for removes in [true, false, false, true, true, false] {
             let clear = Clear { bucket: carts.name.clone(), keyspace: layout.keyspace_of(&carts), removes };
-            assert_eq!(old.closed(&clear), Err(ClearRefusal::NotFinalized.into()));
             assert_eq!(layout.cleared(&clear, 7, [].into()), None, "it is not closing");
             layout = layout.closed(&clear).expect("it exists").cleared(&clear, 7, [].into()).expect("it is closing");
             assert_eq!(layout.keyspace(carts.id).is_none(), removes);

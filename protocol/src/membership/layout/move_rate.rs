@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU64;
 
-use super::{Layout, LayoutRefusal};
+use super::Layout;
 
 /// About a quarter of a gigabit link.
 const DEFAULT_BYTES_PER_SECOND: u64 = 32 << 20;
@@ -18,29 +18,7 @@ impl Layout {
         self.move_rate().map_or(DEFAULT_BYTES_PER_SECOND, u64::from)
     }
 
-    /// Whether new replicas copy partitions in bulk, at the move rate. Otherwise anti-entropy alone fills new replicas.
-    pub fn has_move_rate(&self) -> bool {
-        self.version.has_move_rate()
-    }
-
-    pub(super) fn with_move_rate(&self, rate: u64) -> Result<Self, LayoutRefusal> {
-        if !self.has_move_rate() {
-            return Err(LayoutRefusal::NoMoveRate);
-        }
-        Ok(self.after(|next| next.move_rate.replace(rate) != Some(rate)).unwrap_or_else(|| self.clone()))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ProtocolVersion;
-
-    #[test]
-    fn only_a_layout_that_can_encode_the_rate_takes_one() {
-        assert_eq!(Layout::default().with_move_rate(7), Err(LayoutRefusal::NoMoveRate));
-        let set = Layout::default().finalized(ProtocolVersion::V19).with_move_rate(7).expect("it is finalised");
-        let bytes = postcard::to_vec(&set).expect("it encodes");
-        assert_eq!(postcard::from_bytes::<Layout>(&bytes).expect("it decodes").move_rate(), NonZeroU64::new(7));
+    pub(super) fn with_move_rate(&self, rate: u64) -> Self {
+        self.after(|next| next.move_rate.replace(rate) != Some(rate)).unwrap_or_else(|| self.clone())
     }
 }

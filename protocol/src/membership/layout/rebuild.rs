@@ -8,8 +8,8 @@
 //!   that it is a replica of, as after damage: its earlier responses no longer count, and it answers nothing until it
 //!   has pulled everything from the others.
 //! - *Upon a group whose other replicas are no majority*: refuse. They may not know all that was acknowledged.
-//! - *Upon a former member*, from version 20 on: grant the generation. It then joins like a new node.
-//! - *Upon a member that was given up as lost*, from version 20 on: rebuild it, and let it stay.
+//! - *Upon a former member*: grant the generation. It then joins like a new node.
+//! - *Upon a member that was given up as lost*: rebuild it, and let it stay.
 //! - *Upon a layout that gives a node another generation than its directory has*: the node does not act by it.
 
 use quorate_ring::NodeId;
@@ -42,12 +42,8 @@ pub(super) struct Rebuilt {
 /// Why a member is not rebuilt.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Error)]
 pub enum RebuildRefusal {
-    /// The cluster version has no generations.
-    #[error(
-        "{node} is a member and its data directory is empty; a cluster at version {version} cannot rebuild it under \
-         its name: bring its directory back, or let a node with a new id join and run \
-         `quorate node replace {node} --with NEW_NODE`"
-    )]
+    /// Only a node of 0.1.3 says this, in a cluster that has not finalised that release.
+    #[error("the cluster is older than its nodes of 0.1.3: restart all nodes at once, with this release")]
     NotFinalized {
         /// The member.
         node: NodeId,
@@ -110,22 +106,15 @@ impl Layout {
     /// The layout in which a member begins with nothing. The same one if this request was granted before.
     pub(super) fn with_rebuild(&self, rebuild: &Rebuild, options: Options) -> Result<Self, LayoutRefusal> {
         let (node, claim) = (rebuild.node, rebuild.claim);
-        let may_return = self.version.lets_ids_return();
-        if may_return && self.is_former_member(node) {
+        if self.is_former_member(node) {
             let mut next = self.with_next_generation(rebuild)?;
             next.gone.remove(&node);
             next.members_before.iter_mut().for_each(|before| drop(before.remove(&node)));
             return Ok(next);
         }
         let site = self.members.get(&node).ok_or(MemberRefusal::NoMember { node })?;
-        if site.membership == Membership::Lost && !may_return {
-            return Err(MemberRefusal::IsLost { node }.into());
-        }
         if site.address != rebuild.address {
             return Err(RebuildRefusal::OtherAddress { node, address: site.address.clone() }.into());
-        }
-        if !self.version.has_rebuilds() && !options.has(Defect::RebuiltBeforeFinalize) {
-            return Err(RebuildRefusal::NotFinalized { node, version: self.version }.into());
         }
         if self.rebuilt.get(&node).is_some_and(|rebuilt| rebuilt.claim == claim) {
             return Ok(self.clone());
@@ -173,7 +162,7 @@ mod tests {
 
     #[test]
     fn each_generation_is_granted_to_one_process() {
-        let first = rebuilt(&three_nodes(ProtocolVersion::V19, 3), N1, 7).expect("two are left");
+        let first = rebuilt(&three_nodes(ProtocolVersion::OLDEST, 3), N1, 7).expect("two are left");
         assert!(first.admits(N1, 7) && !first.admits(N1, 8) && first.is_refilling(N1));
         assert_eq!(rebuilt(&first, N1, 7), Ok(first.clone()), "asked again");
         let second = rebuilt(&first, N1, 8).expect("two are still left");
@@ -182,12 +171,10 @@ mod tests {
 
     #[test]
     fn a_node_is_not_rebuilt_where_that_could_lose_acknowledged_writes_or_is_a_mistake() {
-        let layout = three_nodes(ProtocolVersion::V19, 3);
+        let layout = three_nodes(ProtocolVersion::OLDEST, 3);
         let no_majority = Err(RebuildRefusal::NoMajority { node: N1 }.into());
         assert_eq!(rebuilt(&rebuilt(&layout, NodeId(2), 7).expect("two are left"), N1, 8), no_majority);
-        assert_eq!(rebuilt(&three_nodes(ProtocolVersion::V19, 1), N1, 8), no_majority);
-        let too_early = RebuildRefusal::NotFinalized { node: N1, version: ProtocolVersion::V18 };
-        assert_eq!(rebuilt(&three_nodes(ProtocolVersion::V18, 3), N1, 8), Err(too_early.into()));
+        assert_eq!(rebuilt(&three_nodes(ProtocolVersion::OLDEST, 1), N1, 8), no_majority);
         let elsewhere = LayoutChange::Rebuild(Rebuild { node: N1, address: "elsewhere:7400".to_owned(), claim: 8 });
         let other_address = RebuildRefusal::OtherAddress { node: N1, address: String::new() };
         assert_eq!(layout.changed(&elsewhere), Err(other_address.into()));

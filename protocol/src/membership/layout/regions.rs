@@ -134,8 +134,8 @@ impl LayoutChange {
 /// Why regions do not change, or forbid another change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Error)]
 pub enum RegionRefusal {
-    /// The cluster version has no regions.
-    #[error("a cluster has regions only after `quorate upgrade finalize`")]
+    /// Only a node of 0.1.3 says this, in a cluster that has not finalised that release.
+    #[error("the cluster is older than its nodes of 0.1.3: restart all nodes at once, with this release")]
     NotFinalized,
     /// No member and no bucket has this region.
     #[error("no region is called {0}; `quorate region list` shows all")]
@@ -257,15 +257,9 @@ impl Layout {
     }
 
     pub(super) fn with_regions(&self, change: &RegionChange) -> Result<Self, LayoutRefusal> {
-        if !self.version.has_regions() {
-            return Err(RegionRefusal::NotFinalized.into());
-        }
         // Each step begins at this ring epoch, so that all of them together make one layout.
         let (mut next, step) = (self.clone(), |next: Self| Self { epoch: self.epoch, ..next });
         match change {
-            RegionChange::Place { bucket, .. } if bucket.level().since() > self.version => {
-                return Err(LayoutRefusal::NoFeeds);
-            }
             RegionChange::Place { bucket, is_new } => next = step(next.with_spec(bucket, *is_new)?),
             RegionChange::Join { node, site, region } => {
                 let Site { address, zone, weight, .. } = site.clone();

@@ -1,8 +1,5 @@
 //! Cluster version: its field in the layout, and what blocks an upgrade. `quorate_node` raises it.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -10,6 +7,9 @@ use thiserror::Error;
 use super::healing::Healing;
 use super::{Layout, Membership};
 use crate::ProtocolVersion;
+
+/// What the version of a [new layout](Layout::found) adds to its origin. Version 18 added nothing.
+pub(super) const ORIGIN_OFFSET: u64 = ProtocolVersion::OLDEST.0 as u64 - 18;
 
 /// Why the cluster version does not rise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Error)]
@@ -48,7 +48,7 @@ impl Layout {
     pub fn founded_at(&self, version: ProtocolVersion) -> Self {
         let origin = self.origin.wrapping_sub(self.version.0.into()).wrapping_add(version.0.into());
         let headroom = self.headroom.evened(version.places_evenly());
-        let mut founded = Self { version, origin, headroom, healing: Healing::founded_at(version), ..self.clone() };
+        let mut founded = Self { version, origin, headroom, healing: Healing::founded(), ..self.clone() };
         founded.drop_unused_groups(|_| false);
         if headroom != self.headroom
             && let Ok(ring) = self.placement()
@@ -58,19 +58,37 @@ impl Layout {
         founded.wanting(self.wanted.clone())
     }
 
+    /// Returns a layout of 0.1.2 or earlier as this binary acts by it: at the newest version, with healing on.
+    ///
+    /// No node of 0.1.3 can be a peer then, since that node would follow the older rules of the stored version. Every
+    /// key stays where it is, until the members agree on the [even ring](Self::evened).
+    #[must_use]
+    pub(super) fn migrated(mut self) -> Self {
+        self.version = ProtocolVersion::NEWEST;
+        self.healing.upgrade_to(self.version);
+        self
+    }
+
+    /// Returns a [new layout](Self::found) as the first one of a cluster that had no layouts. Its origin is the one
+    /// that release 0.1.0 gave it, because other nodes may have been converted by that release.
+    #[must_use]
+    pub fn migrated_from_format_1(self) -> Self {
+        Self { origin: self.origin.wrapping_sub(ORIGIN_OFFSET), ..self }.migrated()
+    }
+
+    /// Returns the next layout, with an even ring, if a migration has left this one without.
+    #[must_use]
+    pub fn evened(&self) -> Option<Self> {
+        (self.version.places_evenly() && !self.headroom.is_even()).then(|| self.finalized(self.version))
+    }
+
     /// Returns the layout as it is shown to a client that speaks only `version`. No node may act by this copy.
     #[must_use]
     pub fn for_client_of(&self, version: ProtocolVersion) -> Self {
-        let rebuilt = if !version.has_rebuilds() { BTreeMap::new() } else { self.rebuilt.clone() };
-        let knows_rights = version.has_backup_right();
-        let access = if knows_rights { Arc::clone(&self.access) } else { self.access.without_backup_right().0.into() };
         Self {
             version: version.min(self.version),
-            access,
-            rebuilt,
             headroom: self.headroom.evened(version.min(self.version).places_evenly()),
             healing: self.healing.for_client_of(version),
-            regions: self.regions.for_client_of(version),
             ..self.clone()
         }
     }
@@ -101,7 +119,7 @@ impl Layout {
             next.headroom = self.headroom.evened(version.places_evenly());
             next.healing.upgrade_to(version);
             next.drop_unused_groups(|_| false);
-            self.version < version
+            self.version < version || (self.version == version && next.headroom != self.headroom)
         };
         self.after(raise).unwrap_or_else(|| self.clone())
     }

@@ -332,11 +332,6 @@ impl Places {
         self.0.summary().size
     }
 
-    /// The size without the notes of removed counts.
-    pub(super) fn size_shown(&self) -> usize {
-        self.size() - self.0.summary().size_of_notes
-    }
-
     /// Returns when the collection expires, according to the expiries that were set at or after `since`.
     pub(super) fn expires_ms(&self, since: Hlc) -> Option<u64> {
         let date = |item: &Item| std::str::from_utf8(item.text()?).ok()?.parse::<u64>().ok();

@@ -287,10 +287,9 @@ impl Siblings {
 
     /// Joins the set's layers, and puts the entries inline or into pages, as their size calls for.
     pub fn settle(&mut self, pager: &Pager<'_>) {
-        let may_page = pager.version().has_pages() || pager.options().has(Defect::PagedBeforeFinalize);
         if self.is_paged() {
             self.join_layers(pager);
-        } else if may_page && self.may_need_pages(pager.shape()) {
+        } else if self.may_need_pages(pager.shape()) {
             *self = self.with_forest(Forest::of(&self.0.places, pager));
         }
     }

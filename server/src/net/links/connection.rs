@@ -71,7 +71,7 @@ async fn dial_lanes(server: &Server, link: &Link) -> Result<Connection, PeerTrou
     let dial = || dial(server, link.member.id, &link.member.address, Class::Peer);
     let mut first = dial().await?;
     let peers = server.links.by_node.load().len();
-    let count = if first.version.has_several_sockets() { lanes(cores(&server.config), peers) } else { 1 };
+    let count = lanes(cores(&server.config), peers);
     for mut further in try_join_all((1..count).map(|_| dial())).await? {
         if further.incarnation != first.incarnation {
             return Err(PeerTrouble::Broken);
@@ -160,7 +160,7 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
 /// Learns a peer's layout before that peer's acceptance lets this node serve. A bucket may have been cleared while this
 /// node was down, and a read at `one` asks no peer.
 async fn catch_up(server: &Server, peer: NodeId, connection: &Connection, within: Duration) {
-    if server.node.identity.refusal().is_none() || !server.node.layout().version().has_clears() {
+    if server.node.identity.refusal().is_none() {
         return;
     }
     let header = layout::header(server, server.node.epoch());

@@ -12,7 +12,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -45,8 +44,7 @@ impl Upkeep {
         let mut last = shared.tally.read();
         self.repeat("log-preallocate", shared, move |shared| {
             let before = std::mem::replace(&mut last, shared.tally.read());
-            // The index and the zeros come with the same data format.
-            let is_allowed = shared.wants_index.load(Ordering::Relaxed) && !shared.reserve.is_reached();
+            let is_allowed = !shared.reserve.is_reached();
             if is_allowed && let Some(bytes) = preallocation::wanted_bytes(before, last) {
                 shared.database.preallocate(bytes);
             }

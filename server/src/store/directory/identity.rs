@@ -25,14 +25,9 @@ use super::witness::Verdict;
 /// The newest format of the data directory.
 pub const FORMAT: u32 = 16;
 
-/// The formats that are opened as they are, each with the cluster version whose stored forms it may hold.
-const FORMATS: [(u32, ProtocolVersion); 5] = [
-    (12, ProtocolVersion::V18),
-    (13, ProtocolVersion::V19),
-    (14, ProtocolVersion::V20),
-    (15, ProtocolVersion::V21),
-    (FORMAT, ProtocolVersion::V22),
-];
+/// The formats that are opened as they are, each with the cluster version whose stored forms it may hold. Both have the
+/// same files and tables.
+const FORMATS: [(u32, ProtocolVersion); 2] = [(15, ProtocolVersion::V21), (FORMAT, ProtocolVersion::V22)];
 
 /// The format of a data directory that is marked with a version. None if this binary does not know the version.
 #[must_use]
@@ -201,6 +196,11 @@ impl Identity {
         let Header { format } = serde_json::from_slice(text).map_err(|source| IdentityError::Malformed { source })?;
         let known = FORMATS.into_iter().find(|(known, _)| *known == format);
         let (_, version) = known.ok_or(IdentityError::UnsupportedFormat { found: format })?;
+        Self::parse_as(text, version)
+    }
+
+    /// Parses the file of any format from 12 on, and takes its directory for one of `version`.
+    pub(crate) fn parse_as(text: &[u8], version: ProtocolVersion) -> Result<Self, IdentityError> {
         let Content { cluster, node, nonce, place, .. } = Content::read(text)?;
         let nonce = Nonce(u128::from_str_radix(&nonce, 16).unwrap_or_default());
         Ok(Self { version, cluster, node: NodeId(node), nonce, place })
@@ -236,7 +236,7 @@ mod tests {
     fn sample() -> Identity {
         let place = Some(FileId { inode: 7, born: Some(9), changed: (10, 11) });
         Identity {
-            version: ProtocolVersion::V18,
+            version: ProtocolVersion::V21,
             cluster: "reef".to_owned(),
             node: NodeId(3),
             nonce: Nonce(0xfeed),
@@ -249,7 +249,7 @@ mod tests {
     fn the_text_of_format_12_is_frozen() {
         insta::assert_snapshot!(sample().text(), @r#"
         {
-          "format": 12,
+          "format": 15,
           "cluster": "reef",
           "node": 3,
           "nonce": "0000000000000000000000000000feed",
@@ -261,7 +261,7 @@ mod tests {
               11
             ]
           },
-          "crc32c": 2853270371
+          "crc32c": 1723048783
         }
         "#);
         assert_eq!(Identity::parse(sample().text().as_bytes()).expect("it was just written"), sample());

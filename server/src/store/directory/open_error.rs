@@ -8,7 +8,7 @@ use std::{fmt, io};
 use quorate_ring::NodeId;
 
 use super::identity::IdentityError;
-use crate::store::format1::ConversionError;
+use crate::store::migrate::format1::ConversionError;
 
 /// The advice on how to go on without a node whose data is lost.
 const LEAVE_OUT: &str = "leave this node stopped. If it has the only copy of some keys, keep this directory, and \

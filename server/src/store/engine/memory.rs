@@ -14,7 +14,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_protocol::ProtocolVersion;
 use rocksdb::Env;
 
 use super::Engine;
@@ -52,7 +51,7 @@ impl MemoryDisk {
     pub(crate) fn open(&self, options: &StoreOptions) -> Result<(Engine, NodeRecord), rocksdb::Error> {
         let engine = Engine::open_or_create_in(&self.env, Path::new(PATH), options)?;
         if engine.index().is_none() {
-            index::create_empty(&engine, options, ProtocolVersion::NEWEST)?;
+            index::create_empty(&engine, options)?;
         }
         let last = NodeRecord::load(&engine)?.unwrap_or_else(|| NodeRecord::new(fresh_nonce()));
         Ok((engine, last))

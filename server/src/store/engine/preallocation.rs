@@ -9,7 +9,7 @@
 //! **Rules.**
 //! - Only for many small batches: each byte is written twice.
 //! - Only on ext4 and XFS. Copy-on-write file systems gain nothing, and NFS has no atomic append.
-//! - Only in data format 13. An earlier release takes zeros behind a closed log for damage; [`super::wal`] cuts them.
+//! - [`super::wal`] cuts the zeros behind a closed log, which RocksDB would take for damage.
 
 use std::fs::File;
 use std::io::{self, Write};

@@ -20,16 +20,6 @@ const BLOCKS: Blocks = Blocks { epochs: 65_536, promises: 1 << 20 };
 /// The format that is written.
 const FORMAT: u8 = 3;
 
-/// The previous format of the node record: without `promise_ceiling`, from nodes that wrote every promise.
-const FORMAT_WITHOUT_CEILING: u8 = 2;
-
-/// The oldest format of the node record: also without `vouched`, from directories whose nodes served from their first
-/// start on.
-const FORMAT_WITHOUT_VOUCHED: u8 = 1;
-
-/// The zero ballot in postcard.
-const NO_CEILING: [u8; 4] = [0; 4];
-
 /// The node record as it is stored: the number of its format, then the record in postcard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeRecord {
@@ -45,14 +35,7 @@ impl NodeRecord {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        match bytes.split_first()? {
-            (&FORMAT, record) => postcard::from_bytes(record).ok(),
-            (&FORMAT_WITHOUT_CEILING, record) => postcard::from_bytes(&[record, &NO_CEILING].concat()).ok(),
-            (&FORMAT_WITHOUT_VOUCHED, record) => {
-                postcard::from_bytes(&[record, &[u8::from(true)], &NO_CEILING].concat()).ok()
-            }
-            _ => None,
-        }
+        postcard::from_bytes(bytes.strip_prefix(&[FORMAT])?).ok()
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -104,7 +87,6 @@ pub(crate) fn start(
 #[cfg(test)]
 mod tests {
     use quorate_protocol::KeyEpoch;
-    use quorate_protocol::paxos::Ballot;
 
     use super::*;
 
@@ -127,22 +109,6 @@ mod tests {
         assert_eq!(sample().encode(), frozen.as_slice());
         assert_eq!(NodeRecord::decode(&frozen), Some(sample()));
         assert_eq!(NodeRecord::decode(&[4, 0x82, 0x02, 1, 0, 1, 1, 0, 0]), None, "another format");
-        assert_eq!(NodeRecord::decode(&frozen[..frozen.len() - 1]), None, "cut short");
-    }
-
-    #[test]
-    fn records_of_older_formats_have_no_ceiling() {
-        let own = quorate_node::replica::metadata::NodeRecord { promise_ceiling: Ballot::ZERO, ..sample().own };
-        let unvouched = NodeRecord { own: own.clone(), ..sample() };
-        let frozen = [2, 0x82, 0x02, 1, 0, 1, 0x81, 0x80, 0x04, 0xac, 0x02, 0];
-        assert_eq!(NodeRecord::decode(&frozen), Some(unvouched.clone()));
-        assert_eq!(NodeRecord::decode(&frozen[..frozen.len() - 1]), None, "cut short");
-        let frozen = [1, 0x82, 0x02, 1, 0, 1, 0x81, 0x80, 0x04, 0xac, 0x02];
-        assert_eq!(
-            NodeRecord::decode(&frozen),
-            Some(NodeRecord { own: quorate_node::replica::metadata::NodeRecord { vouched: true, ..own }, ..sample() }),
-            "it has served"
-        );
         assert_eq!(NodeRecord::decode(&frozen[..frozen.len() - 1]), None, "cut short");
     }
 }

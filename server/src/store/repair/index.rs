@@ -9,14 +9,13 @@
 //! **Promise.** Every batch keeps the table true to the records. A part's entries are read only once they are complete.
 //!
 //! **Rules.**
-//! - *Upon a directory of format 13 without the table*: create it, and fill it while the node serves. The committing
-//!   thread adds a page of records and moves the cursor in one batch. So no write comes between, and a kill loses
-//!   nothing. The page is read into the cache before, so that the commit does not wait for the disk.
+//! - *Upon a database without the table, or without its names*: create what is missing, and fill it while the node
+//!   serves. The committing thread adds a page of records and moves the cursor in one batch. So no write comes between,
+//!   and a kill loses nothing. The page is read into the cache before, so that the commit does not wait for the disk.
 //! - *Upon a damaged file of the table*: leave a mark beside the database, and remove the file. Whenever the database
 //!   opens with that mark, the table is emptied, and so filled again. No other replica is needed.
 
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 use std::{fs, io, thread};
 
@@ -27,10 +26,10 @@ use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_node::env::History;
 use quorate_node::replica::traces::{self, Earlier};
 use quorate_node::replica::write_queue::WriteSeq;
+use quorate_protocol::BootId;
 use quorate_protocol::api::feed::LogPosition;
 use quorate_protocol::api::range::Order;
 use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart, after_prefix, prefix};
-use quorate_protocol::{BootId, ProtocolVersion};
 use rocksdb::{Snapshot, WriteBatch};
 
 use crate::store::commit::queue::{self, Change};
@@ -90,7 +89,6 @@ pub(crate) fn add_writes(shared: &Shared, engine: &Engine, writes: &[&queue::Ent
             _ => {}
         }
     }
-    let has_names = shared.wants_names.load(Ordering::Relaxed);
     let (mut entries, mut first) = (Vec::new(), *first);
     let (mut traces, traces_row) = (Vec::new(), traces::row(shared.boot, first));
     let store = |changes: &mut WriteBatch, first, entries: Vec<u8>| {
@@ -115,9 +113,7 @@ pub(crate) fn add_writes(shared: &Shared, engine: &Engine, writes: &[&queue::Ent
             }
             Change::Record { key, difference: Some(difference), entries: further, .. } => {
                 add_key(&table, key.as_bytes(), difference.summaries, changes);
-                if has_names {
-                    names::change(&table, key.as_bytes(), difference.summaries, changes);
-                }
+                names::change(&table, key.as_bytes(), difference.summaries, changes);
                 journal::add_change(&mut entries, key.part(), difference.delta);
                 entries.extend_from_slice(further);
             }
@@ -126,9 +122,7 @@ pub(crate) fn add_writes(shared: &Shared, engine: &Engine, writes: &[&queue::Ent
                     index::of_part(*part).into_iter().for_each(|it| changes.delete_range_cf(&table, it.start, it.end));
                     journal::add_wipe(&mut entries, *part);
                 }
-                if has_names {
-                    names::wiped(&table, (shared.boot, *seq), parts, changes);
-                }
+                names::wiped(&table, (shared.boot, *seq), parts, changes);
             }
             // A checkpoint may begin here.
             Change::Tree(tree) => {
@@ -184,28 +178,19 @@ fn add_page(
 }
 
 /// Gives a database without records its index, which is complete.
-pub(crate) fn create_empty(
-    engine: &Engine,
-    options: &StoreOptions,
-    version: ProtocolVersion,
-) -> Result<(), rocksdb::Error> {
+pub(crate) fn create_empty(engine: &Engine, options: &StoreOptions) -> Result<(), rocksdb::Error> {
     engine.create_index(options, false)?;
     let (table, mut changes) = (engine.index().expect("it was just created"), WriteBatch::default());
     changes.put_cf(&table, Pass::Repair.cursor_row(), END);
-    if version.has_name_index() {
-        changes.put_cf(&table, Pass::Names.cursor_row(), END);
-    }
+    changes.put_cf(&table, Pass::Names.cursor_row(), END);
     engine.write(changes)
 }
 
 /// Removes damaged files of the index table, fills the table, and sweeps its names. Returns at the first error.
 pub(crate) fn keep_complete(shared: &Shared) {
     let work = || {
-        if shared.wants_index.load(Ordering::Relaxed) && fill(shared, Pass::Repair)? {
+        if fill(shared, Pass::Repair)? {
             tracing::info!("the repair index is complete");
-        }
-        if !shared.wants_names.load(Ordering::Relaxed) {
-            return Ok(());
         }
         if fill(shared, Pass::Names)? {
             tracing::info!("the name index is complete");

@@ -334,7 +334,8 @@ fn after_a_crash_a_start_is_refused_if_a_missing_or_damaged_table_file_holds_wha
     store.close().expect("the disk has space");
     drop(store);
     for damage in [|table: &Path| fs::remove_file(table), |table: &Path| fs::write(table, "no table")] {
-        let is_refused = |table: &PathBuf| {
+        let mut lost = 0;
+        let mut is_refused = |table: &PathBuf| {
             let (place, name) = (place.as_killed(), table.file_name().expect("a file"));
             damage(&place.path().join("db").join(name)).expect("writable");
             let after_a_clean_stop = place.as_killed();
@@ -344,7 +345,9 @@ fn after_a_crash_a_start_is_refused_if_a_missing_or_damaged_table_file_holds_wha
             fs::remove_file(place.path().join("db.own")).expect("it was kept");
             match place.open(Init::Existing) {
                 Ok((store, _)) => {
-                    assert!(matches!(store.read(&key("a")), Err(StoreError::LostTable { .. })));
+                    let read = store.read(&key("a"));
+                    assert!(matches!(read, Ok(Some(_)) | Err(StoreError::LostTable { .. })), "{read:?}");
+                    lost += usize::from(read.is_err());
                     false
                 }
                 Err(OpenError::DatabaseDamaged { source, .. }) => {
@@ -355,8 +358,9 @@ fn after_a_crash_a_start_is_refused_if_a_missing_or_damaged_table_file_holds_wha
             }
         };
         let tables = place.files("sst");
-        let of_records = tables.iter().filter(|table| !is_refused(table)).count();
-        assert!(of_records == 1 && tables.len() > 1, "{of_records} of {}", tables.len());
+        // One file has the records. Another has the index, which the node builds again.
+        let opened = tables.iter().filter(|table| !is_refused(table)).count();
+        assert!((opened, lost) == (2, 1) && tables.len() > 2, "{opened} and {lost} of {}", tables.len());
     }
 }
 

@@ -152,7 +152,7 @@ fn a_damaged_or_later_identity_is_refused() {
     fs::write(&identity, &whole[..whole.len() / 2]).expect("writable");
     let malformed = |source: &IdentityError| matches!(source, IdentityError::Malformed { .. });
     assert!(matches!(place.refusal(), OpenError::IdentityDamaged { source, .. } if malformed(&source)));
-    fs::write(&identity, whole.replace("\"format\": 12", "\"format\": 99")).expect("writable");
+    fs::write(&identity, whole.replace("\"format\": 15", "\"format\": 99")).expect("writable");
     assert!(matches!(place.refusal(), OpenError::UnsupportedFormat { found: 99, .. }));
     fs::write(&identity, &whole).expect("writable");
     still_opens(&place);

@@ -1,12 +1,10 @@
 //! Stored Merkle trees and the repair index: through a migration, kills, wipes and damage.
 
 use std::fs;
-use std::sync::atomic::Ordering;
 
 use quorate_anti_entropy::index::{due_by, of_part};
 use quorate_anti_entropy::merkle::{MerkleTrees, Tree};
 use quorate_node::env::Tables;
-use quorate_protocol::membership::protocol_version::ProtocolVersion;
 use quorate_protocol::replica::key::StorageKey;
 use quorate_ring::PartitionId;
 use rocksdb::WriteBatch;
@@ -21,23 +19,22 @@ fn sync(store: &Store) {
     store.after(store.shared.queue.last()).wait().expect("the disk has space");
 }
 
-/// A directory of format 12, with records for several pages of a migration.
+/// A directory without an index, as format 12 leaves it, with records for several pages of a migration.
 fn old() -> TestStore {
     let place = TestStore::new();
     let store = place.init();
     (0..KEYS).for_each(|n| drop(queue_large(&store, &n.to_string(), 500).expect("the store takes writes")));
     store.build_merkle_tree(key("").part(), 0).expect("readable");
-    assert!(store.shared.database.open().expect("open").index().is_none(), "the last release still opens it");
     store.close().expect("the disk has space");
-    place.as_killed()
+    let place = place.as_killed();
+    index::mark_incomplete(&place.path().join("db")).expect("writable");
+    place
 }
 
-/// Opens it with format 13, but leaves filling the index to the test.
+/// Opens it, but leaves filling the index to the test.
 fn open(place: &TestStore) -> Store {
     let (store, _) = Store::prepare(place.path(), &expected(), Init::Existing, &small()).expect("whole");
     *store.committer.lock() = Some(Committer::Thread(commit::start(store.shared.clone()).expect("a thread")));
-    store.mark(ProtocolVersion::V19).expect("writable");
-    assert!(store.shared.wants_index.load(Ordering::Relaxed));
     store
 }
 
@@ -114,7 +111,7 @@ fn a_wrong_or_damaged_index_is_built_again_from_the_records() {
         store.close().expect("the disk has space");
         engine.quiesce();
         let files = engine.files().expect("listed").into_iter().filter(engine::is_of_index);
-        let (file, copy) = (files.max_by_key(|file| file.size).expect("flushed"), place.as_killed());
+        let (file, copy) = (files.max_by_key(|file| file.name.clone()).expect("flushed"), place.as_killed());
         let path = copy.path().join("db").join(engine::file_name(&file));
         let mut bytes = fs::read(&path).expect("readable");
         damage(&mut bytes);
@@ -148,8 +145,6 @@ fn a_batch_that_several_threads_write_counts_once_even_if_it_is_repeated() {
     let (shared, name) =
         (&store.shared, |n: u16| StorageKey::new(PartitionId(n % 8), key("").bucket(), &n.to_be_bytes()));
     let engine = shared.database.open().expect("open");
-    index::create_empty(&engine, &options, ProtocolVersion::V19).expect("writable");
-    shared.wants_index.store(true, Ordering::Relaxed);
     let take = || shared.queue.take_queued().expect("there are writes");
     drop(store.wipe(&Vec::from_iter((0..8).map(|n| name(n).part()))).expect("the store takes writes"));
     assert!(commit::commit(shared, take()));

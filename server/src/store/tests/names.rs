@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use quorate_node::service::scan::held::Wanted;
+use quorate_protocol::BucketId;
 use quorate_protocol::api::range::{Order, Range, RangeEnd};
 use quorate_protocol::replica::key::StorageKey;
-use quorate_protocol::{BucketId, ProtocolVersion};
 use quorate_ring::{PartitionId, RingEpoch};
 
 use super::{TestStore, expected, small, write_large};
@@ -30,23 +30,27 @@ fn sync(store: &Store) {
     store.after(store.shared.queue.last()).wait().expect("the disk has space");
 }
 
-/// Opens a directory with the format of a version, but leaves filling the index to the test.
-fn open(place: &TestStore, version: ProtocolVersion) -> Store {
+/// Opens a directory, but leaves filling the index to the test.
+fn open(place: &TestStore) -> Store {
     let (store, _) = Store::prepare(place.path(), &expected(), Init::Existing, &small()).expect("whole");
     *store.committer.lock() = Some(Committer::Thread(commit::start(store.shared.clone()).expect("a thread")));
-    store.mark(version).expect("writable");
     store
 }
 
-/// A directory of the last release, with records for several pages of a migration.
+/// A directory without names, as formats 13 and 14 leave it, with records for several pages of a migration.
 fn released() -> TestStore {
     let place = TestStore::new();
     place.init().close().expect("the disk has space");
     let place = place.as_killed();
-    let store = open(&place, ProtocolVersion::V20);
+    let store = open(&place);
     (0..KEYS).for_each(|number| put(&store, number));
-    index::keep_complete(&store.shared);
-    assert_eq!(names(&store), None, "the last release would not keep them");
+    sync(&store);
+    let (engine, mut changes) = (store.shared.database.open().expect("open"), rocksdb::WriteBatch::default());
+    let table = engine.index().expect("a new directory has it");
+    changes.delete_cf(&table, b"N");
+    changes.delete_range_cf(&table, b"n", b"o");
+    engine.write(changes).expect("the disk has space");
+    assert_eq!(names(&store), None);
     place.as_killed()
 }
 
@@ -65,7 +69,7 @@ fn request(partitions: impl Iterator<Item = u16>, range: Range, keys_max: u32) -
 fn released_data_gets_its_names_under_writes_and_kills() {
     let (mut place, mut there) = (released(), Vec::from_iter(0..KEYS));
     for pages in 0.. {
-        let store = open(&place, ProtocolVersion::V21);
+        let store = open(&place);
         if let Some(names) = names(&store) {
             assert_eq!(names, Vec::from_iter(there.into_iter().map(key)));
             return assert!((3..10).contains(&pages), "{pages}");
@@ -86,7 +90,7 @@ fn released_data_gets_its_names_under_writes_and_kills() {
 #[test]
 fn a_short_page_by_names_equals_the_merge_of_the_partitions() {
     let place = released();
-    let store = open(&place, ProtocolVersion::V21);
+    let store = open(&place);
     let mut requests = Vec::new();
     for order in [Order::Ascending, Order::Descending] {
         for (prefix, after, keys_max) in [("012", None, 1_000), ("0", Some("0777"), 5), ("x", None, 1), ("", None, 9)] {
@@ -108,7 +112,7 @@ fn a_short_page_by_names_equals_the_merge_of_the_partitions() {
 #[test]
 fn the_names_of_a_wiped_part_are_skipped_and_then_swept() {
     let place = released();
-    let store = open(&place, ProtocolVersion::V21);
+    let store = open(&place);
     index::keep_complete(&store.shared);
     drop(store.wipe(&[key(10).part()]).expect("there is space"));
     put(&store, 42);
@@ -117,7 +121,7 @@ fn the_names_of_a_wiped_part_are_skipped_and_then_swept() {
     assert_eq!(by_names(&store.shared, &asked.partitions, &asked, 0).expect("it is short").keys.len(), 9);
 
     let killed = place.as_killed();
-    let store = open(&killed, ProtocolVersion::V21);
+    let store = open(&killed);
     index::keep_complete(&store.shared);
     let left = (0..KEYS).filter(|number| *number == 42 || key(*number).part() != key(10).part());
     assert_eq!(names(&store), Some(left.map(key).collect()));

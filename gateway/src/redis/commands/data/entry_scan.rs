@@ -102,8 +102,7 @@ impl Caller {
     pub(crate) async fn scan_entries(&self, kind: Kind, key: &Bytes, args: &[Bytes]) -> Answer {
         let (scan, names) = (Scan::new(kind, args)?, &self.gateway.entry_cursors);
         let id = |cursor| (self.bucket.name().to_owned(), blake3::hash(key), cursor);
-        let ((reply, next), siblings) =
-            scan.send(&self.bucket_for(Some(key)), key, names.get(&id(scan.cursor))).await?;
+        let ((reply, next), siblings) = scan.send(&self.bucket, key, names.get(&id(scan.cursor))).await?;
         self.check_siblings(self.db, siblings)?;
         if let Some((cursor, name)) = next.filter(|(_, name)| name.len() <= KEY_BYTES_MAX) {
             names.insert(id(cursor), Bytes::copy_from_slice(&name), 1);

@@ -57,20 +57,16 @@ impl Caller {
         if count <= TRANSACTION_KEYS_MAX {
             match self.run_atomically(command, args.to_vec()).await {
                 Err(error) if is_full(&error) => return self.run_key_by_key(command, args).await,
-                Err(error)
-                    if error.kind() == Invalid
-                        || (error == Error::Contended && self.gateway.version().has_large_transactions()) => {}
+                Err(error) if error.kind() == Invalid || error == Error::Contended => {}
                 answer => return answer,
             }
         }
         if !command.method.writes() {
             return self.read_until_stable(command, args).await;
         }
-        if self.gateway.version().has_large_transactions() {
-            match self.gateway.after_holders(|| self.write_in_bulk(command.shape, args)).await {
-                Err(error) if is_full(&error) => {}
-                answer => return answer,
-            }
+        match self.gateway.after_holders(|| self.write_in_bulk(command.shape, args)).await {
+            Err(error) if is_full(&error) => {}
+            answer => return answer,
         }
         self.run_key_by_key(command, args).await
     }

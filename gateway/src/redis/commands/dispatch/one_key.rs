@@ -170,7 +170,7 @@ impl Caller {
             Method::Add(sign) => self.change_blindly(key, Blind::Add(amount(sign, args)?)).await?.map(Reply::Integer),
             Method::Append => match self.bucket.append(key, args[0].clone()).await {
                 Err(error) if is_inapplicable(&error) => None,
-                length => Some(Reply::count(length.inspect(|_| self.gateway.recent.note(key))?)),
+                length => Some(Reply::count(length?)),
             },
             Method::Write => {
                 // A dry run shows whether the command depends on the current value.
@@ -222,25 +222,23 @@ impl Caller {
     }
 
     async fn read(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
-        if !self.gateway.recent.has(Some(key))
-            && let Some(found) = self.direct_read(self.db, key).run(&self.gateway.node).await?
-        {
+        if let Some(found) = self.direct_read(self.db, key).run(&self.gateway.node).await? {
             self.check_siblings(self.db, found.values)?;
             let now_ms = found.body.expires_ms().map_or(0, |_| self.gateway.node.now_ms());
             return step(&mut Cell::new(found.body, now_ms), args);
         }
-        let read = self.bucket_for(Some(key)).get(key).await?;
+        let read = self.bucket.get(key).await?;
         step(&mut self.cell(read.siblings())?, args)
     }
 
     async fn peek(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
         let cell = |siblings: &[Sibling]| self.cell(siblings);
-        peek(&self.bucket_for(Some(key)), key, cell, |cell| step(cell, args)).await
+        peek(&self.bucket, key, cell, |cell| step(cell, args)).await
     }
 
     /// Sets `rest` if the reply is only the first page.
     async fn query(&self, asked: Asked, key: &Bytes, args: &[Bytes], rest: &mut Option<Rest>) -> Answer {
-        let begun = asked?.begin(&self.bucket_for(Some(key)), key).await?;
+        let begun = asked?.begin(&self.bucket, key).await?;
         self.check_siblings(self.db, begun.siblings())?;
         let mut held = Vec::new();
         let (reply, more) = begun.streamed(args, |bytes| held.push(self.slot.hold(bytes))).await?;
@@ -254,15 +252,12 @@ impl Caller {
         {
             return Ok(reply);
         }
-        self.send(&self.bucket_for(Some(key)), key, edit).await
+        self.send(&self.bucket, key, edit).await
     }
 
     /// Has a node run a command.
     async fn send(&self, bucket: &Bucket, key: &Bytes, edit: Edit) -> Answer {
         let (answer, written) = (edit.answer(), bucket.edit(key, edit.0).merging().await);
-        if written.as_ref().is_ok_and(|written| written.token().is_some()) {
-            self.gateway.recent.note(key);
-        }
         answer(written)
     }
 

@@ -23,7 +23,7 @@ use futures::StreamExt;
 use futures::stream::iter;
 use parking_lot::Mutex;
 use quorate_client::Level;
-use quorate_protocol::limits::{COMMAND_ENTRIES_MAX, V18_TRANSACTION_KEYS_MAX, VALUE_BYTES_MAX};
+use quorate_protocol::limits::{COMMAND_ENTRIES_MAX, SMALL_TRANSACTION_KEYS_MAX, VALUE_BYTES_MAX};
 use quorate_server::Unread;
 use tokio::time::Instant;
 
@@ -35,7 +35,7 @@ use crate::redis::engine::{AT_ONCE_MAX, Caller, JobKind, Workspace};
 use crate::redis::resp::{Answer, Error, Reply, TOO_LONG};
 
 /// The most commands of a batch. The keys of a batch fit into a plain transaction.
-const BATCH_MAX: usize = V18_TRANSACTION_KEYS_MAX;
+const BATCH_MAX: usize = SMALL_TRANSACTION_KEYS_MAX;
 
 /// The fewest commands for which a transaction is faster than one command after the other.
 const SHARED_MIN: usize = 4;
@@ -205,10 +205,8 @@ impl Caller {
     pub(crate) async fn run_batch(self: &Arc<Self>, batch: &mut [Piped], window: Window) {
         batch[0].is_next = true;
         let (is_linearizable, folds) = (self.is_linearizable(), !self.has_quota());
-        let transactions = folds
-            && (is_linearizable || self.scoped_level() == Some(Level::Quorum))
-            && self.takes_blind_writes()
-            && self.gateway.version().has_large_transactions();
+        let transactions =
+            folds && (is_linearizable || self.scoped_level() == Some(Level::Quorum)) && self.takes_blind_writes();
         let sharing = Sharing { folds, transactions, is_linearizable, now_ms: self.gateway.node.now_ms(), window };
         let mut sequences = BTreeMap::<_, Vec<_>>::new();
         for piped in batch.iter_mut().take(window.commands()).filter(|piped| piped.done.is_none()) {

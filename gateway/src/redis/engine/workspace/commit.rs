@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::stream::iter;
 use futures::{StreamExt, TryStreamExt};
 use quorate_client::{Bucket, Commit, Level, Reason, Token, TransactionError};
-use quorate_protocol::limits::{TRANSACTION_VALUES_BYTES_MAX, V18_TRANSACTION_KEYS_MAX};
+use quorate_protocol::limits::{SMALL_TRANSACTION_KEYS_MAX, TRANSACTION_VALUES_BYTES_MAX};
 use quorate_protocol::paxos;
 use quorate_protocol::transaction::bulk::{Bulk, PIECE_ENTRIES_MAX};
 use quorate_protocol::transaction::votes::KeyName;
@@ -26,7 +26,7 @@ const LARGE_DEADLINE: Duration = Duration::from_secs(30);
 
 /// The most keys of a plain transaction. A transaction of more keys is a bulk transaction, whose extra round costs less
 /// than all names in each vote.
-const PLAIN_KEYS_MAX: usize = V18_TRANSACTION_KEYS_MAX;
+const PLAIN_KEYS_MAX: usize = SMALL_TRANSACTION_KEYS_MAX;
 
 /// The time that the deadline of a bulk transaction allows for each key and for each entry.
 const KEY_MS: u64 = 10;
@@ -50,13 +50,9 @@ impl Workspace {
             return Err(Error::Contended);
         }
         // Among many keys, a second read would always find one that has expired. Votes do not.
-        let holds_reads = self.copies.len() > PLAIN_KEYS_MAX
-            && !self.reads_locally
-            && caller.gateway.version().has_large_transactions();
+        let holds_reads = self.copies.len() > PLAIN_KEYS_MAX && !self.reads_locally;
         if self.has_written() || holds_reads {
-            let keys = Vec::from_iter(self.names().map(|(_, key)| key.clone()));
             Box::pin(self.write(&caller)).await?;
-            keys.iter().for_each(|key| caller.gateway.recent.note(key));
         } else if (self.copies.len() > 1 && !self.is_snapshot)
             || (self.copies.values().any(|copy| copy.may_be_stale) && !self.has(Bug::LocalReadTrusted))
             || !self.listings.is_empty()
@@ -85,7 +81,7 @@ impl Workspace {
     }
 
     /// Returns the settings of a bulk transaction, or `None` if a plain transaction is enough.
-    fn bulk(&self, caller: &Caller) -> Option<Bulk> {
+    fn bulk(&self) -> Option<Bulk> {
         // One round may not be able to rewrite the pages of many entries.
         let is_large = |Copy { cell, .. }: &Copy| {
             (cell.is_paged() && cell.staged_entries > PIECE_ENTRIES_MAX as u64) || cell.needs_bulk()
@@ -95,7 +91,7 @@ impl Workspace {
             || !self.listings.is_empty()
             || self.copies.values().any(is_large);
         let listings = self.listings.iter().map(|(_, listing)| Arc::clone(listing)).collect();
-        (is_needed && caller.gateway.version().has_large_transactions()).then_some(Bulk { listings, ..Bulk::default() })
+        is_needed.then_some(Bulk { listings, ..Bulk::default() })
     }
 
     /// Takes out the keys that were only read, if a second read of them is cheaper than their votes. A second read adds
@@ -103,8 +99,7 @@ impl Workspace {
     /// that vote.
     fn take_reads(&mut self, caller @ Caller { gateway, .. }: &Caller) -> Vec<(KeyName, paxos::Token)> {
         let reads = self.copies.values().filter(|copy| !copy.cell.was_written).count();
-        let is_cheaper =
-            3 * reads >= self.copies.len() && self.reads_locally && gateway.version().has_large_transactions();
+        let is_cheaper = 3 * reads >= self.copies.len() && self.reads_locally;
         if !is_cheaper || caller.has_quota() || !gateway.node.layout().regions().is_empty() {
             return Vec::new();
         }
@@ -125,13 +120,13 @@ impl Workspace {
             Some(&layout.get(layout.group(bucket, gateway.partitions.of_key(key)))?.homes)
         };
         let mut all = self.names().filter_map(replicas);
-        let Some(first) = all.next().filter(|_| layout.version().has_large_transactions()) else { return false };
+        let Some(first) = all.next() else { return false };
         all.any(|other| other.len() != first.len() || other.iter().any(|node| !first.contains(node)))
     }
 
     async fn write(&mut self, caller: &Caller) -> Result<(), Error> {
         let (mut commit, count) = (caller.commit(), self.copies.len());
-        let (mut bulk, mut entries) = (self.bulk(caller), 0);
+        let (mut bulk, mut entries) = (self.bulk(), 0);
         let reads = if bulk.is_none() { self.take_reads(caller) } else { Vec::new() };
         if !reads.is_empty() {
             bulk = Some(Bulk { reads, ..Bulk::default() });

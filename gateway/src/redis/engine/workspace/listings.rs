@@ -22,9 +22,6 @@ const TOO_MANY: Error = Error::invalid(
      prefix, or list outside MULTI and scripts",
 );
 
-const NOT_FINALIZED: Error =
-    Error::invalid("a transaction can list keys only after `quorate upgrade finalize`; not applied");
-
 impl Workspace {
     /// Returns the keys with `prefix` that exist for the transaction, in those of `partitions` that exist.
     pub(crate) fn list(&mut self, db: usize, partitions: Range<u16>, prefix: &[u8]) -> Result<BTreeSet<Bytes>, Error> {
@@ -63,7 +60,6 @@ impl Workspace {
         prefix: &[u8],
     ) -> Result<Arc<Listing>, Error> {
         let (layout, name) = (gateway.node.layout(), &gateway.buckets()[db]);
-        gateway.version().has_large_transactions().then_some(()).ok_or(NOT_FINALIZED)?;
         caller.require(Right::Read, db, prefix)?;
         let bucket = layout.keyspace(name.id()).ok_or_else(|| Error::from(format!("there is no bucket {name}")))?;
         let only = layout.partitions().of_prefix(prefix);

@@ -82,9 +82,7 @@ fn a_dead_member_is_drained_and_replaced_and_gets_its_share_back() {
 
 #[test]
 fn an_upgraded_cluster_heals_unless_somebody_has_turned_that_off() {
-    let old = cluster(5).founded_at(ProtocolVersion::V20);
-    assert_eq!(old.with_heal_after(1), Err(LayoutRefusal::NoHealing));
-    let upgraded = old.finalized(ProtocolVersion::V21);
+    let upgraded = Layout { healing: Healing::default(), ..cluster(5).founded_at(ProtocolVersion::V21) };
     assert_eq!(outlook(&upgraded, &views(&upgraded, &[1], 600)), Some(Outlook::Waits(Obstacle::Off)));
     assert_eq!(upgraded.finalized(ProtocolVersion::V22).heal_after_micros(), Some(30 * MINUTE));
     let off = upgraded.with_heal_after(0).expect("it is finalised").finalized(ProtocolVersion::V22);

@@ -21,7 +21,7 @@ fn founded(copies: &str) -> Layout {
     let bucket = BucketProperties::new(BucketName::default_bucket(), 3, WriteMode::Mixed);
     let nodes = (1..=9).map(NodeId).zip(["eu", "us", "ap"].into_iter().flat_map(|name| [region(name); 4])).collect();
     let regions = Regions { nodes, copies: [(DEFAULT, copies.parse().expect("copies"))].into(), scopes: [].into() };
-    Layout::found(spec, [], [bucket]).expect("a ring").founded_at(ProtocolVersion::V19).founded_in(regions)
+    Layout::found(spec, [], [bucket]).expect("a ring").founded_at(ProtocolVersion::OLDEST).founded_in(regions)
 }
 
 fn group(partition: u16) -> Group {
@@ -60,8 +60,6 @@ fn a_region_is_removed_by_one_layout_that_survives_its_encoding() {
     assert!(after.begin(group(0), &to));
     let decoded = |layout: &Layout| postcard::from_bytes::<Layout>(&postcard::to_vec(layout).expect("bytes"));
     assert_eq!(decoded(&after).as_ref(), Ok(&after));
-    let of_old_client = decoded(&after.for_client_of(ProtocolVersion::V18)).expect("a layout of 18");
-    assert_eq!(of_old_client.of(group(0)).homes.as_slice(), after.of(group(0)).homes.as_slice());
 }
 
 #[test]

@@ -147,11 +147,7 @@ impl Editor<'_> {
 
     /// Whether the edit exceeds a limit. The edit has made `made_bytes` of pages, some of which it has replaced again.
     pub(super) fn is_too_large(&self, before: &Content, made_bytes: usize) -> bool {
-        let Some((before, after)) = before.forest().zip(self.content.forest()) else {
-            let size = |content: &Content| content.places.size_shown();
-            let is_limited = !self.pager.version().has_pages() && before.paged.is_none();
-            return is_limited && size(&self.content) > COLLECTION_BYTES_MAX && size(&self.content) > size(before);
-        };
+        let Some((before, after)) = before.forest().zip(self.content.forest()) else { return false };
         let new_pages = || Trees::new(&before.0, self.pager).lacked(&after.0, usize::MAX);
         let written = || new_pages().iter().map(|page| page.bytes().len()).sum::<usize>();
         let (old, new) = (before.size(), after.size());

@@ -271,13 +271,12 @@ fn a_put_with_a_context_replaces_the_counts_that_it_has_seen_whole() {
 }
 
 #[test]
-fn a_full_set_takes_no_more_and_the_delta_of_an_add_stays_small() {
+fn the_delta_of_an_add_to_a_large_set_stays_small() {
     let members = (0..COLLECTION_BYTES_MAX / 36).map(|n| Bytes::from(format!("{n:020}")));
     let mut cluster = Cluster::default();
     cluster.write(0, &Collection { kind: Kind::Set, words: members.collect() }.body());
-    let (full, writer) = (cluster.held[0].clone(), cluster.writer(0));
+    let full = cluster.held[0].clone();
     assert!(postcard::to_vec(&full).expect("encodes").len() <= full.bytes());
-    assert_eq!(cluster.run_as(0, put(Kind::Set, "more"), writer), Err(Inapplicable::CollectionFull));
     cluster.run(0, remove(Kind::Set, "00000000000000000007"));
     let delta = cluster.run(0, put(Kind::Set, "more"));
     assert!(postcard::to_vec(&delta).expect("encodes").len() < 90);

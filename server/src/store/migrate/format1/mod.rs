@@ -1,4 +1,4 @@
-//! Conversion of a data directory from format 1 to format 12, at its first start.
+//! Conversion of a data directory from format 1 to format 16, at its first start.
 //!
 //! **Promise.** All that the directory held is there afterwards: values, siblings, tombstones, hints, what was promised
 //! and accepted in Paxos, and which boots, key epochs and ballots the node has used. A crash or a full disk at any
@@ -7,11 +7,11 @@
 //! ```text
 //! step           identity     db           db.next      db.1
 //! (before)       format 1     format 1
-//! Copy           format 1     format 1     format 12
-//! KeepIdentity   format 1     format 1     format 12                 a copy of the identity is `identity.1`
-//! Commit         format 12    format 1     format 12
-//! SetAside       format 12                 format 12    format 1
-//! PutInPlace     format 12    format 12                 format 1
+//! Copy           format 1     format 1     format 16
+//! KeepIdentity   format 1     format 1     format 16                 a copy of the identity is `identity.1`
+//! Commit         format 16    format 1     format 16
+//! SetAside       format 16                 format 16    format 1
+//! PutInPlace     format 16    format 16                 format 1
 //! ```
 //!
 //! **Rules.**
@@ -43,15 +43,13 @@ pub use error::ConversionError;
 use quorate_config::Config;
 use quorate_protocol::membership::layout::Layout;
 
-use super::directory::identity::{Identity, Nonce, replace_file, sync_directory};
-use super::directory::open_error::OpenError;
-use super::directory::{self, Expected, Init, database_path, failed, identity, read_identity};
-use super::options::StoreOptions;
+use crate::store::directory::identity::{Identity, Nonce, replace_file, sync_directory};
+use crate::store::directory::open_error::OpenError;
+use crate::store::directory::{self, Expected, Init, database_path, failed, identity, read_identity};
+use crate::store::options::StoreOptions;
 
 /// The format that is converted.
 const FROM_FORMAT: u32 = 1;
-/// The format that the conversion writes, whichever is the newest.
-const TO_FORMAT: u32 = 12;
 
 const DATABASE_NEXT: &str = "db.next";
 const DATABASE_KEPT: &str = "db.1";
@@ -59,15 +57,16 @@ const IDENTITY_KEPT: &str = "identity.1";
 
 /// The files that a conversion may leave behind if it did not commit.
 const UNFINISHED: [&str; 3] = [DATABASE_NEXT, "identity.1.new", identity::FILE_UNFINISHED];
-/// The files that may be left behind when an operator has gone back to format 1, see [`super::repair::lost`].
-const NOTES_OF_FORMAT_12: [&str; 2] = ["db.own", "db.lost"];
+/// The files that may be left behind when an operator has gone back to format 1, see [`crate::store::repair::lost`].
+const NOTES_OF_LATER_FORMATS: [&str; 2] = ["db.own", "db.lost"];
 
 /// Converts the node's data directory if it has format 1, or finishes a conversion that was interrupted. Leaves any
-/// other directory untouched, for [`Store::open`](super::Store::open) to judge. Takes time that grows with the data.
+/// other directory untouched, for [`Store::open`](crate::store::Store::open) to judge. Takes time that grows with the
+/// data.
 ///
 /// # Errors
 /// Nothing is lost. Either the directory still has format 1, or the next start finishes the conversion.
-pub(crate) fn convert(config: &Config, init: Init, options: &StoreOptions) -> Result<(), OpenError> {
+pub(super) fn convert(config: &Config, init: Init, options: &StoreOptions) -> Result<(), OpenError> {
     let directory = &config.node.data_dir;
     if Stage::of(directory).is_none() {
         return Ok(());
@@ -120,7 +119,7 @@ impl<'a> Conversion<'a> {
         if init == Init::Fresh {
             return Err(OpenError::AlreadyInitialised { directory: directory.to_owned(), cluster, node });
         }
-        let version = quorate_protocol::ProtocolVersion::V18;
+        let version = quorate_protocol::ProtocolVersion::NEWEST;
         let identity = Identity { version, cluster, node, nonce: directory::fresh_nonce(), place: None };
         let expected = Expected { cluster: config.cluster.id.to_string(), node: config.node.id };
         directory::compare(directory, &identity, &expected)?;
@@ -140,7 +139,7 @@ impl<'a> Conversion<'a> {
         tracing::info!(
             directory = %directory.display(),
             from = FROM_FORMAT,
-            to = TO_FORMAT,
+            to = identity::FORMAT,
             "converting the data directory: the node serves nothing until that is done"
         );
         match self.copy().and_then(|()| self.keep_identity()).and_then(|()| self.commit()) {
@@ -160,8 +159,8 @@ impl<'a> Conversion<'a> {
     fn copy(&self) -> Result<(), OpenError> {
         remove(self.directory, &UNFINISHED)?;
         copy::write_next(self)?;
-        // Only now is it certain that `db` has format 1, and so that the notes of format 12 do not describe `db`.
-        remove(self.directory, &NOTES_OF_FORMAT_12)?;
+        // Only now is it certain that `db` has format 1, and so that the notes of format 16 do not describe `db`.
+        remove(self.directory, &NOTES_OF_LATER_FORMATS)?;
         sync(self.directory)
     }
 

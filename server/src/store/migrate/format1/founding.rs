@@ -47,5 +47,10 @@ pub(super) fn layout(config: &Config) -> Result<Layout, PlacementError> {
     let ring = RingSpec { headroom: Headroom::WITHOUT_SLACK, ..config.ring_spec() };
     let addresses = config.cluster.nodes.iter().map(|node| (node.id, node.address.to_string()));
     let compared = config.buckets.iter().map(|bucket| BucketProperties { fsync_before_ack: true, ..bucket.clone() });
-    Ok(config.buckets.iter().cloned().fold(Layout::found(ring, addresses, compared)?, Layout::with_bucket))
+    Ok(config
+        .buckets
+        .iter()
+        .cloned()
+        .fold(Layout::found(ring, addresses, compared)?, Layout::with_bucket)
+        .migrated_from_format_1())
 }

@@ -1,4 +1,4 @@
-//! The copy of a database of format 1 in format 12, entry by entry.
+//! The copy of a database of format 1 in format 16, entry by entry.
 //!
 //! **Promise.** The copy is whole and synced, or it fails: no entry is skipped. Memory does not grow with the data. It
 //! holds the old database's logs, one memtable, one batch and the block cache.
@@ -7,7 +7,7 @@
 //! |---|---|
 //! | records, hints | the same keys, with the values of [`legacy`] |
 //! | `meta`: the node record | the same under the new nonce, so no dot repeats and no promise is forgotten |
-//! | `meta`: peers | dropped: format 12 knows peers by their runs, and learns those when it meets them |
+//! | `meta`: peers | dropped: format 16 knows peers by their runs, and learns those when it meets them |
 //! | `meta`: the layout | new, see [`super::founding`] |
 
 use std::path::Path;

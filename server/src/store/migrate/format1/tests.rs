@@ -185,7 +185,7 @@ fn bytes(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal")).collect()
 }
 
-/// The golden records of the release of format 1, each beside the golden bytes of the same record in format 12.
+/// The golden records of the release of format 1, each beside the golden bytes of the same record in format 16.
 const RECORDS: [(&str, &str); 2] = [
     (
         "0101ac0202010001ac0202010002ac0205\
@@ -228,7 +228,7 @@ fn everything_is_converted_and_the_old_files_are_kept() {
 
     old.convert(&[]).expect("it is converted");
     let identity = fs::read_to_string(old.path("identity")).expect("readable");
-    assert!(identity.contains(&format!("\"format\": {TO_FORMAT},")), "{identity}");
+    assert!(identity.contains(&format!("\"format\": {},", crate::store::FORMAT)), "{identity}");
     old.assert_converted(&held, &files);
     let (_, opened) = old.open().expect("it opens");
     assert_eq!(opened.standing, quorate_protocol::membership::identity::Directory::Known);

@@ -1,4 +1,4 @@
-//! The frozen stored forms of format 1, and their conversions to format 12.
+//! The frozen stored forms of format 1, and their conversions to format 16.
 //!
 //! ```text
 //! record:  | 1 | own dots, eventual view                              |   a key without a chain
@@ -6,7 +6,7 @@
 //! hint:    | bucket, key, delta, ring epoch, when it was kept, whether it is the only copy |
 //! ```
 //!
-//! The fields are in postcard. Only the types whose bytes differ in format 12 are repeated here. Whoever changes one of
+//! The fields are in postcard. Only the types whose bytes differ in format 16 are repeated here. Whoever changes one of
 //! the others fails the tests with the bytes of format 1, and freezes it here first.
 
 use std::sync::Arc;
