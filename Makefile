@@ -90,7 +90,7 @@ test-e2e: binary clients ## test with browsers, other languages, Redis libraries
 	@scripts/prepare --scripts </dev/null
 	$(PYTEST) tests/e2e --ignore tests/e2e/operations/test_upgrade.py --numprocesses $(WORKERS) $(ARGS) </dev/null
 
-test-benchmarks: binary clients ## run each script in benchmarks/ once, with tiny sizes; ARGS go to pytest
+test-benchmarks: binary clients ## run each script in lab/benchmarks/ once, with tiny sizes; ARGS go to pytest
 	@scripts/prepare --e2e </dev/null
 	$(PYTEST) --config-file tests/e2e/pytest.ini tests/benchmarks $(ARGS) </dev/null
 
@@ -121,7 +121,7 @@ model: prepare ## explore every configuration of the linearizable mode, the larg
 
 check: prepare-lints ## check format and lints, also of Python, shell and JavaScript
 	cargo fmt --all --check </dev/null
-	cargo fmt --manifest-path examples/shop/Cargo.toml --check </dev/null
+	cargo fmt --manifest-path client/examples/shop/Cargo.toml --check </dev/null
 	scripts/lint-scripts </dev/null
 	cargo clippy --workspace --all-targets $(LOCKED) $(QUIET) -- -D warnings </dev/null
 	cargo clippy --package quorate-client --no-default-features $(LOCKED) $(QUIET) -- -D warnings </dev/null
@@ -130,7 +130,7 @@ check: prepare-lints ## check format and lints, also of Python, shell and JavaSc
 fix: prepare-lints ## format, and apply what Clippy can
 	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged $(QUIET) </dev/null
 	cargo fmt --all </dev/null
-	cargo fmt --manifest-path examples/shop/Cargo.toml </dev/null
+	cargo fmt --manifest-path client/examples/shop/Cargo.toml </dev/null
 
 bench: prepare ## measure the binary of `install`; ARGS go to the command; RIVAL='command' compares another store
 	@fastest=$$(scripts/build-fastest $(LOCKED) $(QUIET)); \

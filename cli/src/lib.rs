@@ -16,7 +16,7 @@
 //! - `membership/`: `node`, `region`, `bucket`, `ring`, `status` and `upgrade`.
 //! - `repair.rs`: `sync` and `scrub`.
 //! - `server/`: `server` and `config`.
-//! - `backup/`, `bank.rs`, `bench/`, `check/`, `compare/`, `demo/`, `sim/`, `story/`: the command of that name.
+//! - `backup/`, `bank.rs`, `bench/`, `check/`, `compare/`, `demo/`, `lab/sim/`, `story/`: the command of that name.
 //!
 //! **Invariants**
 //! - Results go to stdout; notes, progress and logs go to stderr.

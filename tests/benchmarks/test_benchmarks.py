@@ -1,4 +1,4 @@
-"""Each script in benchmarks/ runs once with tiny sizes, and prints its figures. The figures' values are not judged.
+"""Each script in lab/benchmarks/ runs once with tiny sizes, and prints its figures. The figures' values are not judged.
 
 `make test-benchmarks` runs these tests, as a part of `make test-long`. QUORATE names the binary.
 """
@@ -17,7 +17,7 @@ import pytest
 
 from wheel import site_packages
 
-BENCHMARKS = Path(__file__).resolve().parents[2] / "benchmarks"
+BENCHMARKS = Path(__file__).resolve().parents[2] / "lab/benchmarks"
 FIGURE = r"\d[\d,]*(\.\d+)?"
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "benchmarks"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "lab/benchmarks"))
 from launcher import Launcher, seconds_until
 
 # Each release has a loopback network of its own, which no other test uses.

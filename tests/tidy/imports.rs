@@ -6,7 +6,7 @@
 //!  5   gateway   lab   python
 //!  4   server    client      sim
 //!  3   rpc       config
-//!  2   node      text        lua    backup
+//!  2   node      lua    backup
 //!  1   anti-entropy
 //!  0   ring  <-  protocol                 checker
 //! ```
@@ -52,7 +52,7 @@ const LEVELS: &[(&str, u8)] = &[
 const SIDEWAYS: (&str, &str) = ("quorate-protocol", "quorate-ring");
 
 /// The folders of the crates without clock, I/O, threads, globals, randomness and hash order.
-pub(crate) const PURE_FOLDERS: &[&str] = &["ring", "protocol", "anti-entropy", "node", "checker", "sim"];
+pub(crate) const PURE_FOLDERS: &[&str] = &["ring", "protocol", "anti-entropy", "node", "lab/checker", "lab/sim"];
 
 /// Libraries that a pure crate must not reach, not even through others.
 const IMPURE: &[&str] = &[
@@ -102,7 +102,7 @@ const NAMES: &[(&str, &[&str], &str)] = &[
     ("rocksdb", &["server/src/store/"], "the store hides its engine"),
     (
         "tarpc",
-        &["rpc/", "server/", "client/", "tests/processes/support/direct.rs", "tests/drivers/direct.rs"],
+        &["server/", "client/", "tests/processes/support/direct.rs", "tests/drivers/direct.rs"],
         "the wire contract, its server and its session",
     ),
 ];
@@ -256,7 +256,9 @@ pub(crate) fn named_astray(sources: &[Source]) -> Vec<Violation> {
 
 /// Impure libraries within what ships with a pure crate.
 pub(crate) fn impure(graph: &Graph) -> Vec<Violation> {
-    let is_pure = |package: &&Package| PURE_FOLDERS.iter().any(|folder| package.name == format!("quorate-{folder}"));
+    let is_pure = |package: &&Package| {
+        PURE_FOLDERS.iter().any(|folder| package.name == format!("quorate-{}", folder.trim_start_matches("lab/")))
+    };
     let reached = graph.members().filter(is_pure).flat_map(|package| {
         let paths = graph.shipped(package).into_iter().filter(|(name, _)| IMPURE.contains(&name.as_str()));
         paths.map(|(_, path)| Violation::of(&package.name, format!("is pure, but reaches {path}")))

@@ -45,6 +45,6 @@ fn the_checker_reads_each_level_as_nodes_do() {
         let name = level.to_string();
         assert_eq!(bound(&name), level.bound().map(|it| it.micros() * 1_000), "{name}");
         let is_known = copies(&name, Access::Write, 3).is_some() || Promise::of_level(&name) == Promise::Linearizable;
-        assert!(is_known || level.base() == Level::Any, "checker/src/level.rs lacks {name}");
+        assert!(is_known || level.base() == Level::Any, "lab/checker/src/level.rs lacks {name}");
     }
 }

@@ -48,7 +48,8 @@ const CLIENT_CRATES_MAX: usize = 100;
 pub(crate) fn apart(texts: &[Text]) -> Vec<Violation> {
     let mut violations = Vec::new();
     // Fuzz targets and examples are workspaces of their own.
-    let members = texts.iter().filter(|file| !["tests/fuzz/", "examples/"].iter().any(|it| file.path.starts_with(it)));
+    let members =
+        texts.iter().filter(|file| !["tests/fuzz/", "client/examples/"].iter().any(|it| file.path.starts_with(it)));
     for manifest in members.filter(|file| file.path.rsplit('/').next() == Some("Cargo.toml")) {
         if !section(&manifest.text, "lints").any(|(_, line)| line == "workspace = true") {
             violations.push(Violation::of(&manifest.path, "[lints] must say `workspace = true`"));

@@ -75,7 +75,7 @@ fn recorded_lines(file: &Text) -> Vec<bool> {
         };
         lines.zip(Source::new(&file.path, &file.text).code.lines()).map(in_output).collect()
     } else {
-        lines.map(|line| file.path.starts_with("sim/tests/scripts/") && line.starts_with(' ')).collect()
+        lines.map(|line| file.path.starts_with("lab/sim/tests/scripts/") && line.starts_with(' ')).collect()
     }
 }
 
@@ -155,7 +155,7 @@ fn a_long_line_is_found_unless_it_cannot_be_wrapped() {
     assert_eq!(found("a.md", "```console\nLONG\n```\nLONG\n```sh\nLONG\n```"), [4, 6]);
     assert_eq!(found("a.rs", "//! | LONG |\na!(b, @r#\"\n\"LONG\"\n\"#);\n// LONG\n\"LONG\""), [5, 6]);
     assert_eq!(found("a.rs", "r#\"{\"a\":\"LONG\"}\"#,\nr#\"LONG\"#"), [2]);
-    assert_eq!(found("sim/tests/scripts/a", "# LONG\njudge\n    LONG"), [1]);
+    assert_eq!(found("lab/sim/tests/scripts/a", "# LONG\njudge\n    LONG"), [1]);
     assert!(found("server/tests/golden/a.txt", "LONG").is_empty());
 }
 

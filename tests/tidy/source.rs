@@ -13,6 +13,9 @@
 //! **Deliberately missing.** Macros are not expanded and names are not resolved: `use std::time as t` hides from the
 //! rules.
 
+/// The crates that lie in the folder of another crate.
+const NESTED: [&str; 5] = ["cli/backup", "client/rpc", "gateway/lua", "lab/checker", "lab/sim"];
+
 /// A Rust file.
 #[derive(Debug, Clone)]
 pub(crate) struct Source {
@@ -80,7 +83,9 @@ impl Source {
     pub(crate) fn folder(&self) -> &str {
         match self.path.split_once('/') {
             Some(("src" | "tests", _)) | None => "",
-            Some((folder, _)) => folder,
+            Some((folder, _)) => {
+                NESTED.into_iter().find(|it| self.path.starts_with(&format!("{it}/"))).unwrap_or(folder)
+            }
         }
     }
 

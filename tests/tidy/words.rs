@@ -42,13 +42,13 @@ const IMPURE: &[(&str, &str)] = &[
 /// Where some of that may stand: a task is a machine that the compiler writes, see `docs/internals/testing.md`.
 const OF_TASKS: &[(&[&str], &str)] = &[
     (&["async", "await", "Mutex", "RwLock"], "node/src"),
-    (&["async", "await"], "sim/src/driver"),
+    (&["async", "await"], "lab/sim/src/driver"),
     // Clients of transactions and logs are tasks too. The real one and the simulated one read a log by one function.
-    (&["async", "await"], "sim/src/teller"),
+    (&["async", "await"], "lab/sim/src/teller"),
     (&["async", "await"], "protocol/src/transaction/log.rs"),
     // So are the clients of a change feed and of an epilogue. They run on the executor of a simulated node.
-    (&["async", "await"], "sim/src/world/feed"),
-    (&["async", "await"], "sim/src/world/epilogue.rs"),
+    (&["async", "await"], "lab/sim/src/world/feed"),
+    (&["async", "await"], "lab/sim/src/world/epilogue.rs"),
     // A field that remembers a pure function of its own value is no global.
     (&["OnceLock"], "protocol/src/version/siblings/summary.rs"),
 ];
@@ -83,8 +83,8 @@ pub(crate) fn impure(sources: &[Source]) -> Vec<Violation> {
 /// Planted bugs that the simulator acts on itself. Finding one would say nothing about the code that ships.
 pub(crate) fn planted_in_simulator(sources: &[Source]) -> Vec<Violation> {
     // These choose a workload or a script for a bug.
-    let may_name = ["sim/src/options", "sim/src/script"];
-    let acts = |path: &str| path.starts_with("sim/src/") && !may_name.iter().any(|it| path.starts_with(it));
+    let may_name = ["lab/sim/src/options", "lab/sim/src/script"];
+    let acts = |path: &str| path.starts_with("lab/sim/src/") && !may_name.iter().any(|it| path.starts_with(it));
     let banned = [("Defect::", "plant it in the code that ships")];
     let mut violations = Vec::new();
     for source in sources.iter().filter(|source| acts(&source.path)) {
@@ -97,7 +97,7 @@ pub(crate) fn planted_in_simulator(sources: &[Source]) -> Vec<Violation> {
 /// Planted bugs that are not named on exactly one line of the code that ships.
 pub(crate) fn not_planted_once(sources: &[Source], bugs: &[String]) -> Vec<Violation> {
     let mut naming = Vec::new();
-    for source in sources.iter().filter(|source| source.folder() != "sim") {
+    for source in sources.iter().filter(|source| source.folder() != "lab/sim") {
         let lines = source.lines().filter(|line| !line.test && line.code.contains("Defect::"));
         naming.extend(lines.map(|line| (line.code, format!("{}:{}", source.path, line.number))));
     }
@@ -270,7 +270,7 @@ fn a_path_of_one_machine_is_found() {
 #[test]
 fn a_bug_that_the_simulator_plants_in_itself_is_found() {
     let count = |path| planted_in_simulator(&[Source::new(path, "if options.has(Defect::Any) {}")]).len();
-    assert_eq!(["sim/src/teller.rs", "sim/src/options.rs", "node/src/lib.rs"].map(count), [1, 0, 0]);
+    assert_eq!(["lab/sim/src/teller.rs", "lab/sim/src/options.rs", "node/src/lib.rs"].map(count), [1, 0, 0]);
 }
 
 #[test]

@@ -200,7 +200,7 @@ impl Search {
              runs\n\
              seldom find them. They have a *script* instead, which says message by message how the bug happens.\n\
              `quorate sim --bug {}` runs it and ends with 9. So does the test `linearizable` in\n\
-             `sim/tests/scripts.rs`.\n\n\
+             `lab/sim/tests/scripts.rs`.\n\n\
              **Without a bug** the same checks found nothing in the seeds {from} to {last}. So fewer than one run in\n\
              {} reports a false alarm (no failure in n trials: below 3/n with 95 % confidence). To raise n:\n\
              `quorate sim --seeds N`.\n\n\
@@ -308,7 +308,7 @@ mod tests {
         let told = &BUG_SCRIPTS[0];
         Entry { defect: told.bug, evidence: Evidence::Script(told, Some("a")) }.row(100, &mut page);
         assert!(
-            page.ends_with(&format!("| a (1) | – | – | [script](../../sim/tests/scripts/{}) |\n", told.name)),
+            page.ends_with(&format!("| a (1) | – | – | [script](../../lab/sim/tests/scripts/{}) |\n", told.name)),
             "{page}"
         );
     }

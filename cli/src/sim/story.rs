@@ -12,7 +12,7 @@ use crate::error::CliError;
 use crate::output;
 
 /// The directory of the scripts.
-pub(super) const SCRIPTS: &str = "sim/tests/scripts";
+pub(super) const SCRIPTS: &str = "lab/sim/tests/scripts";
 
 /// The file that a script is written to.
 const FILE: &str = "script.txt";

@@ -7,7 +7,7 @@ from pages import ROOT, read
 
 # The types whose messages users see, by file.
 ERRORS = {
-    "backup/src/error.rs": "ArchiveError",
+    "cli/backup/src/error.rs": "ArchiveError",
     "cli/src/admission/user.rs": "UserError",
     "cli/src/admission/withdrawal.rs": "Unconfirmed",
     "cli/src/backup.rs": "BackupError",
@@ -35,11 +35,11 @@ ERRORS = {
     "protocol/src/api/failure.rs": "Reason Shortfall Excess",
     "protocol/src/replica.rs": "Refusal",
     "protocol/src/client/op_ids.rs": "LanesExhausted",
-    "rpc/src/hello.rs": "HelloRefusal HelloError",
-    "rpc/src/kv.rs": "PeerTrouble",
-    "rpc/src/login.rs": "LoginRefusal",
-    "rpc/src/tls.rs": "FileError FileProblem",
-    "rpc/src/tls_trouble.rs": "TlsTrouble",
+    "client/rpc/src/hello.rs": "HelloRefusal HelloError",
+    "client/rpc/src/kv.rs": "PeerTrouble",
+    "client/rpc/src/login.rs": "LoginRefusal",
+    "client/rpc/src/tls.rs": "FileError FileProblem",
+    "client/rpc/src/tls_trouble.rs": "TlsTrouble",
     "server/src/admission/descriptors.rs": "TooFewFiles",
     "server/src/membership/join.rs": "JoinError",
     "server/src/server.rs": "ServeError",

@@ -178,7 +178,7 @@ def test_a_reloaded_limit_holds(nodes, reload):
 
 
 def test_slow_names_the_node_with_a_slow_disk(tmp_path, monkeypatch):
-    subprocess.check_call(["cc", "-shared", "-fPIC", "-o", tmp_path / "slow.so", ROOT / "benchmarks/slow-disk.c"])
+    subprocess.check_call(["cc", "-shared", "-fPIC", "-o", tmp_path / "slow.so", ROOT / "lab/benchmarks/slow-disk.c"])
     with Nodes(tmp_path, tls=False, started=False) as nodes:
         with monkeypatch.context() as patch:
             patch.setenv("LD_PRELOAD", str(tmp_path / "slow.so"))

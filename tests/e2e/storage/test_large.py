@@ -36,7 +36,7 @@ def bytes_read(nodes, node):
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
     home = tmp_path_factory.mktemp("large")
-    source = Path(__file__).parents[3] / "benchmarks/slow-disk.c"
+    source = Path(__file__).parents[3] / "lab/benchmarks/slow-disk.c"
     subprocess.run(["cc", "-shared", "-fPIC", "-Wall", "-Werror", "-o", home / "slow-disk.so", source], check=True)
     with open(home / "rows.tsv", "wb") as rows:
         rows.writelines(b"k%d\t%s\n" % (n, base64.b64encode(os.urandom(VALUE_BYTES // 4 * 3))) for n in range(RECORDS))

@@ -18,7 +18,7 @@ import requests
 from conftest import eventually, own_network
 from resp import PATIENCE, Connection
 
-sys.path.append(str(Path(__file__).resolve().parents[3] / "benchmarks"))
+sys.path.append(str(Path(__file__).resolve().parents[3] / "lab/benchmarks"))
 from launcher import Launcher
 
 

@@ -1,4 +1,4 @@
-// BullMQ for benchmarks/jobs, with the arguments and the output of celery_load.py.
+// BullMQ for lab/benchmarks/jobs, with the arguments and the output of celery_load.py.
 const { setTimeout: pause } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
 

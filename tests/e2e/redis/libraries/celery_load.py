@@ -1,4 +1,4 @@
-"""Celery for benchmarks/jobs: `celery_load.py work URL`, or `celery_load.py add URL COUNT`.
+"""Celery for lab/benchmarks/jobs: `celery_load.py work URL`, or `celery_load.py add URL COUNT`.
 
 A worker prints `ready`, and the number of each job that it runs. `add` prints `adding`, and repeats each job until the
 store acknowledges it.
