@@ -160,6 +160,24 @@ impl Bucket {
         self
     }
 
+    /// For gateways: returns the level of operations through this handle: its own, or else the bucket's.
+    #[cfg(feature = "internal")]
+    #[doc(hidden)]
+    pub async fn level_in_force(&self) -> Result<Level, Error> {
+        let found = self.inner.bucket(&self.name, self.inner.budget(self.settings.deadline)).await;
+        let (_, info) = found.map_err(|reason| self.target("").invalid(crate::Verb::Edit, None, reason))?;
+        Ok(self.settings.scoped(self.settings.level.unwrap_or(info.level), Some(&info), &self.inner))
+    }
+
+    /// For gateways: waits until the replicas that `level` needs show the linearizable writes of `key`. An error has an
+    /// unknown outcome, as has any write that has reached too few replicas.
+    #[cfg(feature = "internal")]
+    #[doc(hidden)]
+    pub async fn wait_until_shown(&self, key: &[u8], level: Level) -> Result<(), Error> {
+        let budget = self.inner.budget(self.settings.deadline);
+        self.target(key).wait_for_replicas(level, (crate::Verb::Edit, None), budget).await
+    }
+
     /// For gateways: makes writes linearizable as an idempotency key does, so that a level such as `all` still holds.
     #[cfg(feature = "internal")]
     #[doc(hidden)]

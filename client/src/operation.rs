@@ -105,10 +105,7 @@ impl Settings {
     /// Makes writes linearizable without lowering the level that was named. Consensus waits only for a majority, so a
     /// write at a level such as `all` then also waits until the replicas of that level show it.
     pub(crate) fn raise(&mut self) {
-        let named = self.level.unwrap_or(Level::Quorum);
-        if matches!(named, Level::All | Level::Counts { w: 2.., .. }) || named.is_regional() {
-            self.raised_from = Some(named);
-        }
+        self.raised_from = self.level.filter(|named| named.needs_more_than_consensus()).or(self.raised_from);
         self.level = Some(Level::Linearizable);
     }
 
@@ -280,7 +277,7 @@ impl Target {
             // The key remembers an operation id until its request slot has ended, so a retry after a failed wait is not
             // applied again.
             if let (Some(level), Ok(_)) = (self.settings.raised_from, &driven.result) {
-                Box::pin(self.wait_for_replicas(level, (verb, op), budget)).await?;
+                Box::pin(self.wait_for_replicas(level, (verb, Some(op)), budget)).await?;
             }
             name.end(&driven);
             match driven.result {
@@ -295,14 +292,13 @@ impl Target {
     pub(crate) async fn wait_for_replicas(
         &self,
         level: Level,
-        (verb, op): (Verb, OpId),
+        (verb, op): (Verb, Option<OpId>),
         budget: Budget,
     ) -> Result<(), Error> {
         let settings = Settings { via: self.settings.via, ..Settings::new(Limit::Given(budget.total_left())) };
         let bucket = Bucket { inner: Arc::clone(&self.inner), name: Arc::clone(&self.bucket), settings };
         barrier::until_shown(bucket, &self.key, level, budget).await.map_err(|error| {
-            let write =
-                Operation { level: Some(level), was_sent_before: true, ..*self.operation(verb, None, Some(op)) };
+            let write = Operation { level: Some(level), was_sent_before: true, ..*self.operation(verb, None, op) };
             error.into_unknown_outcome_of(Box::new(write))
         })
     }

@@ -95,7 +95,7 @@ impl<'a> Once<'a> {
             other => return Err(self.error_of(&other)),
         };
         if let Some(level) = self.target.settings.raised_from {
-            Box::pin(self.target.wait_for_replicas(level, (self.verb, self.op), self.budget)).await?;
+            Box::pin(self.target.wait_for_replicas(level, (self.verb, Some(self.op)), self.budget)).await?;
         }
         let read = match (self.target.settings.session.is_some(), wanted.needs_context && is_first) {
             (true, _) => Some(self.read_key().await.map_err(|error| self.unknown(error))?),

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use quorate_client::{Body, Bucket, OpId, content_of_command};
+use quorate_client::{Body, Bucket, Level, OpId, content_of_command};
 use quorate_protocol::bounded::at_most;
 use quorate_protocol::client::idempotency;
 use quorate_protocol::limits::{COMMAND_ENTRIES_MAX, STEPS_MAX, VALUE_BYTES_MAX};
@@ -111,11 +111,16 @@ pub(super) async fn run(request: ApiRequest, body: axum::body::Body) -> Result<R
     let bucket = request.fenced(bucket)?;
     tell_of_merging(&request, &bucket).await?;
     let bucket = fitting(bucket, name);
-    let result = match ttl(request.head.query("ttl")?)? {
-        Some(ttl) => Said::Number(with_expiry(&bucket, &words, ttl, name).await?),
+    let (result, level) = match ttl(request.head.query("ttl")?)? {
+        Some(ttl) => {
+            let number = with_expiry(&bucket, &words, ttl, name).await?;
+            crate::redis::keep_level(&bucket, &words[1], Some(Level::Linearizable)).await?;
+            (Said::Number(number), Level::Linearizable)
+        }
         None => call_as(&bucket, words, name).await.map_err(|error| problem(error, name))?,
     };
-    Ok((session.map(|token| [("quorate-session", token.to_string())]), Json(Answered { result })).into_response())
+    let session = session.map(|token| [("quorate-session", token.to_string())]);
+    Ok((session, [("quorate-level", level.to_string())], Json(Answered { result })).into_response())
 }
 
 /// Answers 409 if the client has asked to be told that commands merge in this bucket, and they do. An operation id

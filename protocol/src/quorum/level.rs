@@ -189,6 +189,13 @@ impl Level {
         !self.is_strict() || self.is_local()
     }
 
+    /// Whether a write at this level promises that certain replicas show it. Consensus waits for any majority, and its
+    /// replicas show a write only a moment later.
+    #[must_use]
+    pub fn needs_more_than_consensus(self) -> bool {
+        matches!(self, Self::All | Self::Counts { w: 2.., .. }) || self.is_regional()
+    }
+
     /// Whether the level also needs the nodes from which a key has just moved, until they have handed the key over.
     /// A level needs them if its partner level takes less than a majority. Of two replicas, `quorum` takes all.
     #[inline]

@@ -8,8 +8,6 @@ import itertools
 import json
 import os
 import random
-import shutil
-import socket
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -18,7 +16,6 @@ import pytest
 
 from conftest import eventually
 from nodes import Nodes
-from pages import ROOT
 from test_backup import dump
 
 ACCOUNTS = [f"account:{number}" for number in range(20)]

@@ -76,18 +76,33 @@ pub fn is_collection_command(name: &str) -> bool {
 /// # Errors
 /// A [`CallError`] if the command is refused or its request fails.
 pub async fn call(bucket: &Bucket, words: Vec<Bytes>) -> Result<Said, CallError> {
-    call_as(bucket, words, None).await
+    Ok(call_as(bucket, words, None).await?.0)
 }
 
 /// Runs a single-key command under an optional idempotency key. Only a command that a node runs as one operation can
-/// have such a key.
+/// have such a key. Also returns the level at which the command ran.
+///
+/// A change that needs consensus still keeps the promise of a level such as `all`: it waits for that level's replicas.
 pub(crate) async fn call_as(
     bucket: &Bucket,
     words: Vec<Bytes>,
     name: Option<IdempotencyKey>,
-) -> Result<Said, CallError> {
+) -> Result<(Said, Level), CallError> {
     let (on_keys, args) = on_one_key(words)?;
-    Ok(run(bucket, on_keys, &args[0], &args[1..], name).await?.into())
+    let mut changed_at = None;
+    let reply = run(bucket, on_keys, &args[0], &args[1..], name, &mut changed_at).await?;
+    let level = keep_level(bucket, &args[0], changed_at.filter(|_| on_keys.method.writes())).await?;
+    Ok((reply.into(), changed_at.unwrap_or(level)))
+}
+
+/// Returns the level that was asked for. If a change ran at `linearizable` in place of that level, first waits until
+/// that level's replicas show the change.
+pub(crate) async fn keep_level(bucket: &Bucket, key: &[u8], changed_at: Option<Level>) -> Result<Level, ClientError> {
+    let asked = bucket.level_in_force().await?;
+    if changed_at == Some(Level::Linearizable) && asked.needs_more_than_consensus() {
+        Box::pin(bucket.wait_until_shown(key, asked)).await?;
+    }
+    Ok(asked)
 }
 
 fn on_one_key(words: Vec<Bytes>) -> Result<(OnKeys, Vec<Bytes>), Error> {
@@ -135,7 +150,7 @@ pub(crate) async fn preview(
         keys.iter().zip(commands).for_each(|(key, command)| drafts.push(bucket, key, command));
         let (on_keys, args) = on_one_key(words)?;
         Ok(match on_keys.method {
-            Method::Query(_) => run(&drafts.enter(bucket), on_keys, &key, &args[1..], None).await?.into(),
+            Method::Query(_) => run(&drafts.enter(bucket), on_keys, &key, &args[1..], None, &mut None).await?.into(),
             Method::Edit(plan) => {
                 let edit = plan(&args[1..])?;
                 edit.1(drafts.run(bucket, &key, edit.0).await?).into()
@@ -146,12 +161,14 @@ pub(crate) async fn preview(
     (answer.await, drafts.token(bucket, &key))
 }
 
+/// Sets `changed_at` to the level of a command that does not simply read at the handle's level.
 async fn run(
     bucket: &Bucket,
     OnKeys { step, method, .. }: OnKeys,
     key: &Bytes,
     args: &[Bytes],
     name: Option<IdempotencyKey>,
+    changed_at: &mut Option<Level>,
 ) -> Answer {
     let edit = match method {
         Method::Read | Method::Peek => None,
@@ -163,12 +180,15 @@ async fn run(
             return Err(Error::invalid("this command takes no Idempotency-Key: sent again, it is applied again"));
         }
         Method::Write | Method::Append | Method::Merge | Method::Search | Method::Rewrite => {
+            *changed_at = Some(Level::Linearizable);
             return Box::pin(update(bucket, step, key, args)).await;
         }
     };
     if let Some(edit) = edit {
         let (answer, retried) = (edit.answer(), name.and_then(IdempotencyKey::retried));
-        return answer(retried.into_iter().fold(bucket.edit(key, edit.0), quorate_client::Write::op_id).await);
+        let written = retried.into_iter().fold(bucket.edit(key, edit.0), quorate_client::Write::op_id).await;
+        *changed_at = written.as_ref().ok().map(quorate_client::Written::level);
+        return answer(written);
     }
     let most = AtomicUsize::new(0);
     let cell = |siblings: &[Sibling]| {

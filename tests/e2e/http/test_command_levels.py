@@ -1,0 +1,36 @@
+"""`/v1/command` and `quorate call` keep the promise of the level that was asked for, and name the level used."""
+
+import subprocess
+
+import pytest
+import requests
+
+
+def command(cluster, query, *words):
+    return requests.post(f"{cluster.url()}/v1/command?{query}", json=words, timeout=60)
+
+
+def test_the_answer_names_the_level_that_was_applied(cluster):
+    for words, level in [
+        (["SADD", "levels:set", "a"], "one"),
+        (["SMEMBERS", "levels:set"], "one"),
+        (["INCR", "levels:count"], "linearizable"),
+        (["SPOP", "levels:set"], "linearizable"),
+    ]:
+        assert command(cluster, "level=one", *words).headers["Quorate-Level"] == level, words
+
+
+def test_a_change_at_all_fails_without_the_third_replica(cluster):
+    cluster.create_bucket("everywhere", "--level", "all")
+    assert command(cluster, "level=all", "SET", "levels:a", "old").ok
+    assert requests.get(f"{cluster.url(3)}/v1/kv/default/levels:a?level=one", timeout=60).text == "old"
+    with cluster.fault("partition n3|n1,n2"):
+        for query, *words in [
+            ("level=all", "SET", "levels:a", "new"),
+            ("level=all", "INCR", "levels:b"),
+            ("level=all&ttl=1h", "INCR", "levels:c"),
+            ("bucket=everywhere", "HSET", "levels:d", "field", "new"),
+        ]:
+            assert command(cluster, query, *words).json()["outcome"] == "unknown", words
+        with pytest.raises(subprocess.CalledProcessError):
+            cluster.cli("call", "SET", "levels:a", "new", "--level", "all", "--via", "n1")
