@@ -184,7 +184,9 @@ fn start(command: &mut Command) -> Result<Child, CliError> {
 async fn stop(running: &mut Child, grace: Duration) {
     let asked = Instant::now();
     signal(Signal::SIGTERM as i32);
-    while !below().is_empty() && asked.elapsed() < grace + KILLED_WITHIN {
+    // One look can miss a process whose parent ends during that look.
+    let is_any_left = || (0..2).any(|_| !below().is_empty());
+    while is_any_left() && asked.elapsed() < grace + KILLED_WITHIN {
         if asked.elapsed() >= grace {
             signal(Signal::SIGKILL as i32);
         }
@@ -204,7 +206,7 @@ fn signal(number: i32) {
 /// Returns the descendants of this process that have not ended.
 fn below() -> Vec<Pid> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let mut by_parent = BTreeMap::<i32, Vec<i32>>::new();
+    let (mut by_parent, mut ended) = (BTreeMap::<i32, Vec<i32>>::new(), Vec::new());
     for process in processes {
         let stat = fs::read(process.path().join("stat")).unwrap_or_default();
         // number (name) state parent ..; the name may hold any bytes, and is cut even within a letter.
@@ -213,8 +215,10 @@ fn below() -> Vec<Pid> {
         let mut rest = rest.split(' ');
         let (state, parent) = (rest.next(), rest.next().and_then(|parent| parent.parse().ok()));
         let number = start.split(' ').next().and_then(|number| number.parse().ok());
-        if let (Some(number), Some(parent), true) = (number, parent, state != Some("Z")) {
+        if let Some((number, parent)) = number.zip(parent) {
+            // A process whose first thread has ended keeps its children until its last thread has ended too.
             by_parent.entry(parent).or_default().push(number);
+            ended.extend((state == Some("Z")).then_some(number));
         }
     }
     let (mut below, mut at) = (by_parent.remove(&Pid::this().as_raw()).unwrap_or_default(), 0);
@@ -222,7 +226,7 @@ fn below() -> Vec<Pid> {
         below.extend(by_parent.remove(parent).unwrap_or_default());
         at += 1;
     }
-    below.into_iter().map(Pid::from_raw).collect()
+    below.into_iter().filter(|number| !ended.contains(number)).map(Pid::from_raw).collect()
 }
 
 /// The exit code that says how the command ended, as shells tell it.
