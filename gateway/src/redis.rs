@@ -14,7 +14,7 @@ pub(crate) mod resp;
 mod server;
 
 pub use commands::call::{CallError, Said, call, is_collection_command};
-pub(crate) use commands::call::{call_as, command_of, edit_of, keep_level, preview};
+pub(crate) use commands::call::{call_as, command_of, edit_of, preview};
 pub use commands::data::streams::{stream_entry, stream_head};
 pub use server::fuzz::run_any_commands;
 pub(crate) use server::serve;

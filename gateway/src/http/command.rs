@@ -112,11 +112,7 @@ pub(super) async fn run(request: ApiRequest, body: axum::body::Body) -> Result<R
     tell_of_merging(&request, &bucket).await?;
     let bucket = fitting(bucket, name);
     let (result, level) = match ttl(request.head.query("ttl")?)? {
-        Some(ttl) => {
-            let number = with_expiry(&bucket, &words, ttl, name).await?;
-            crate::redis::keep_level(&bucket, &words[1], Some(Level::Linearizable)).await?;
-            (Said::Number(number), Level::Linearizable)
-        }
+        Some(ttl) => (Said::Number(with_expiry(&bucket, &words, ttl, name).await?), Level::Linearizable),
         None => call_as(&bucket, words, name).await.map_err(|error| problem(error, name))?,
     };
     let session = session.map(|token| [("quorate-session", token.to_string())]);

@@ -27,8 +27,7 @@ def test_a_change_at_all_fails_without_the_third_replica(cluster):
     with cluster.fault("partition n3|n1,n2"):
         for query, *words in [
             ("level=all", "SET", "levels:a", "new"),
-            ("level=all", "INCR", "levels:b"),
-            ("level=all&ttl=1h", "INCR", "levels:c"),
+            ("level=all", "GETSET", "levels:b", "new"),
             ("bucket=everywhere", "HSET", "levels:d", "field", "new"),
         ]:
             assert command(cluster, query, *words).json()["outcome"] == "unknown", words

@@ -83,6 +83,7 @@ pub async fn call(bucket: &Bucket, words: Vec<Bytes>) -> Result<Said, CallError>
 /// have such a key. Also returns the level at which the command ran.
 ///
 /// A change that needs consensus still keeps the promise of a level such as `all`: it waits for that level's replicas.
+/// A count or an append does not, as in every client.
 pub(crate) async fn call_as(
     bucket: &Bucket,
     words: Vec<Bytes>,
@@ -91,18 +92,12 @@ pub(crate) async fn call_as(
     let (on_keys, args) = on_one_key(words)?;
     let mut changed_at = None;
     let reply = run(bucket, on_keys, &args[0], &args[1..], name, &mut changed_at).await?;
-    let level = keep_level(bucket, &args[0], changed_at.filter(|_| on_keys.method.writes())).await?;
-    Ok((reply.into(), changed_at.unwrap_or(level)))
-}
-
-/// Returns the level that was asked for. If a change ran at `linearizable` in place of that level, first waits until
-/// that level's replicas show the change.
-pub(crate) async fn keep_level(bucket: &Bucket, key: &[u8], changed_at: Option<Level>) -> Result<Level, ClientError> {
     let asked = bucket.level_in_force().await?;
-    if changed_at == Some(Level::Linearizable) && asked.needs_more_than_consensus() {
-        Box::pin(bucket.wait_until_shown(key, asked)).await?;
+    let waits = on_keys.method.writes() && !matches!(on_keys.method, Method::Add(_) | Method::Append);
+    if waits && changed_at == Some(Level::Linearizable) && asked.needs_more_than_consensus() {
+        Box::pin(bucket.wait_until_shown(&args[0], asked)).await?;
     }
-    Ok(asked)
+    Ok((reply.into(), changed_at.unwrap_or(asked)))
 }
 
 fn on_one_key(words: Vec<Bytes>) -> Result<(OnKeys, Vec<Bytes>), Error> {
