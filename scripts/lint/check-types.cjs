@@ -1,4 +1,5 @@
-// Checks the types of one TypeScript file, or JavaScript file with JSDoc, strictly: node scripts/lint/check-types.cjs FILE
+// Checks the types of one TypeScript file, or JavaScript file with JSDoc, strictly:
+//   node scripts/lint/check-types.cjs FILE
 //
 // `tsc --checkJs` would also report the exempt files that this one uses, and refuses a file without an extension.
 const path = require("node:path");

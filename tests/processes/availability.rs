@@ -328,18 +328,25 @@ async fn a_slow_replica_does_not_make_reads_slow() {
     for key in &keys {
         ok(n1.put(key, "v", Level::All).await);
     }
-    // Of two replicas that are equally near, n1 asks one: that one becomes slow.
-    let first = ok(n1.get(&keys[0], Level::Quorum).await).receipt;
-    let asked = |report: &&ReplicaReport| report.node != N1 && report.status == ReplicaStatus::Answered;
-    let slow = first.replicas.iter().find(asked).map(|report| report.node).expect("a second replica answered");
-    cluster.slow(slow, SLOW).await.unwrap_or_else(|error| panic!("{error}"));
-    let (mut hedged, mut slowest) = (0, Duration::ZERO);
-    for key in &keys {
-        let begun = Instant::now();
-        let read = ok(n1.get(key, Level::Quorum).await);
-        slowest = slowest.max(begun.elapsed());
-        let was_asked = |report: &ReplicaReport| report.node == slow && report.status == ReplicaStatus::Waiting;
-        hedged += usize::from(read.receipt.replicas.iter().any(was_asked));
+    // Of two replicas that are equally near, n1 asks one: that one becomes slow. On a busy machine, n1 may have turned
+    // to the other one by then.
+    let (mut slow, mut hedged, mut slowest) = (N1, 0, Duration::ZERO);
+    for _ in 0..10 {
+        let first = ok(n1.get(&keys[0], Level::Quorum).await).receipt;
+        let asked = |report: &&ReplicaReport| report.node != N1 && report.status == ReplicaStatus::Answered;
+        slow = first.replicas.iter().find(asked).map(|report| report.node).expect("a second replica answered");
+        cluster.slow(slow, SLOW).await.unwrap_or_else(|error| panic!("{error}"));
+        for key in &keys {
+            let begun = Instant::now();
+            let read = ok(n1.get(key, Level::Quorum).await);
+            slowest = slowest.max(begun.elapsed());
+            let was_asked = |report: &ReplicaReport| report.node == slow && report.status == ReplicaStatus::Waiting;
+            hedged += usize::from(read.receipt.replicas.iter().any(was_asked));
+        }
+        if hedged > 0 {
+            break;
+        }
+        cluster.slow(slow, Duration::ZERO).await.unwrap_or_else(|error| panic!("{error}"));
     }
     assert!(hedged > 0, "{slow} was never asked, so nothing was shown");
     let told = format!(

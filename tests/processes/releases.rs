@@ -51,6 +51,20 @@ impl Fixture {
         expected
     }
 
+    /// Makes a node take its unpacked directory for the one that it has left. A copy would wait for all its peers.
+    fn forget_place(&self, node: &str) {
+        let path = self.path(&format!("{node}/identity"));
+        let old: Value = serde_json::from_str(&fs::read_to_string(&path).expect("readable")).expect("JSON");
+        let fields = ["format", "cluster", "node", "nonce"].map(|name| (name, old[name].to_string()));
+        let text = |crc32c: u32, [open, colon, comma, close]: [&str; 4]| {
+            let all = fields.iter().cloned().chain([("place", "null".to_owned()), ("crc32c", crc32c.to_string())]);
+            let all = Vec::from_iter(all.map(|(name, value)| format!("\"{name}\"{colon}{value}")));
+            [open, &all.join(comma), close].concat()
+        };
+        let crc32c = crc32c::crc32c(text(0, ["{", ":", ",", "}"]).as_bytes());
+        fs::write(path, text(crc32c, ["{\n  ", ": ", ",\n  ", "\n}\n"])).expect("writable");
+    }
+
     fn spawn(&self, node: &str) -> Server {
         let (config, data_dir) = (self.path(&format!("{node}.toml")), self.path(node));
         let arguments = ["server", "--config", &config, "--set", &format!("node.data_dir={data_dir:?}")];
@@ -250,6 +264,8 @@ async fn is_migrated_through_kills_and_with_a_member_down(release: &'static str,
     let fixture = Fixture::unpack(release, "cluster.tar.gz");
     let addresses = [1, 2, 3].map(|node| format!("{network}.{node}:{PORT}"));
     let seeds = addresses.join(",");
+
+    ["n1", "n2"].into_iter().for_each(|node| fixture.forget_place(node));
 
     // n1 was killed while it wrote the new identity. It is killed again after that step, and n2 after its indexes.
     fs::write(fixture.path("n1/identity.new"), "{\n  \"format\": 1").expect("writable");

@@ -138,7 +138,7 @@ def test_only_its_own_certificate_makes_a_node(own):
     trusting = {"AUTHORITY": "foreign/authority.pem"}
     assert "its certificate is of another authority" in own.run("status", login=trusting, code=10)
     # The hello of a node: no cluster, the class Peer, from n2 to n1, nothing remembered, no topology, no login.
-    hello = b"QRTE\x00\x12\x00\x08" + bytes([0, 1, 1, 2, 1, 0, 0, 0])
+    hello = b"QRTE\x00\x15\x00\x08" + bytes([0, 1, 1, 2, 1, 0, 0, 0])
     for certificate in None, "tls/admin.pem", "tls/n3.pem":
         with counted(own, 'quorate_logins_refused_total{reason="no_right"}'):
             (stranger := Connection((own.host(), 7400), own.context(certificate))).send(hello)
@@ -183,7 +183,7 @@ def test_a_node_joins_and_leaves_by_its_certificate(own):
     own.run("user", "list", login={"CERTIFICATE": "tls/n4.pem"})
     # The hello of a client that asks in the name of anybody, as only a node may.
     kept = Connection((own.host(), 7400), own.context("tls/n4.pem"))
-    kept.send(b"QRTE\x00\x12\x00\x07" + bytes([0, 0, 0, 0, 1, 1, 0]))
+    kept.send(b"QRTE\x00\x15\x00\x07" + bytes([0, 0, 0, 0, 1, 1, 0]))
     assert b"shop" in kept.input.read(int.from_bytes(kept.input.read(8)[6:], "big"))
     own.run("node", "remove", "n4", "--yes")
     assert "the certificate is revoked" in own.run("user", "list", login={"CERTIFICATE": "tls/n4.pem"}, node=1, code=10)

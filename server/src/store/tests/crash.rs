@@ -358,9 +358,9 @@ fn after_a_crash_a_start_is_refused_if_a_missing_or_damaged_table_file_holds_wha
             }
         };
         let tables = place.files("sst");
-        // One file has the records. Another has the index, which the node builds again.
+        // One file has the records. Two have the index, which the node builds again.
         let opened = tables.iter().filter(|table| !is_refused(table)).count();
-        assert!((opened, lost) == (2, 1) && tables.len() > 2, "{opened} and {lost} of {}", tables.len());
+        assert!((opened, lost) == (3, 1) && tables.len() > 3, "{opened} and {lost} of {}", tables.len());
     }
 }
 

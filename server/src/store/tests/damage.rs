@@ -482,8 +482,8 @@ fn a_damaged_file_of_what_the_node_knows_of_itself_is_replaced_before_the_next_s
             replaced += 1;
         }
     }
-    // The node starts without the file of the records, and without that of the index.
-    assert!(replaced == 2 * (tables.len() - 2) && replaced > 0, "{replaced} of {} tables", tables.len());
+    // The node starts without the file of the records, and without the two of the index.
+    assert!(replaced == 2 * (tables.len() - 3) && replaced > 0, "{replaced} of {} tables", tables.len());
 }
 
 /// Such bytes pass their block's checksum: they were wrong before they were written.

@@ -40,7 +40,7 @@ impl Drop for TinyDisk {
 fn a_full_disk_refuses_writes_serves_reads_and_keeps_what_was_acknowledged() {
     let Some(disk) = TinyDisk::mount() else { return };
     let directory = disk.mount.path().join("n3");
-    let open = |init| Store::open(&directory, &expected(), init, &small());
+    let open = |init| super::open_when_released(&directory, init);
     let (store, _) = open(Init::Fresh).expect("there is space");
     let ballast = disk.mount.path().join("ballast");
     fs::write(&ballast, vec![0; 8 << 20]).expect("there is space");

@@ -107,6 +107,22 @@ struct TestStore {
     directory: TempDir,
 }
 
+fn open_when_released(directory: &Path, init: Init) -> Result<(Store, Opened), OpenError> {
+    // Another test that starts a child process at this moment holds our released lock in the child until it
+    // executes.
+    let deadline = Instant::now() + Duration::from_secs(10);
+    loop {
+        match Store::open(directory, &expected(), init, &small()) {
+            Err(OpenError::Locked { process, .. })
+                if process == Some(std::process::id()) && Instant::now() < deadline =>
+            {
+                thread::yield_now()
+            }
+            opened => return opened,
+        }
+    }
+}
+
 impl TestStore {
     fn new() -> Self {
         Self { directory: tempfile::tempdir().expect("a temporary directory") }
@@ -117,19 +133,7 @@ impl TestStore {
     }
 
     fn open(&self, init: Init) -> Result<(Store, Opened), OpenError> {
-        // Another test that starts a child process at this moment holds our released lock in the child until it
-        // executes.
-        let deadline = Instant::now() + Duration::from_secs(10);
-        loop {
-            match Store::open(self.path(), &expected(), init, &small()) {
-                Err(OpenError::Locked { process, .. })
-                    if process == Some(std::process::id()) && Instant::now() < deadline =>
-                {
-                    thread::yield_now()
-                }
-                opened => return opened,
-            }
-        }
+        open_when_released(self.path(), init)
     }
 
     fn init(&self) -> Store {

@@ -232,7 +232,7 @@ fn everything_is_converted_and_the_old_files_are_kept() {
     old.assert_converted(&held, &files);
     let (_, opened) = old.open().expect("it opens");
     assert_eq!(opened.standing, quorate_protocol::membership::identity::Directory::Known);
-    assert_eq!(opened.layout.as_ref(), Some(&founding(&old.config(&[])).expect("a ring")));
+    assert_eq!(opened.layout, Some(founding(&old.config(&[])).expect("a ring").migrated_from_format_1()));
     let converted = old.files();
     old.convert(&[]).expect("there is nothing to do");
     assert!(old.files() == converted);
