@@ -274,7 +274,7 @@ async fn is_migrated_through_kills_and_with_a_member_down(release: &'static str,
 
     let two = fixture.start(&addresses[..2], "linearizable").await;
     run(&["cas", "migrated", "--expect", "absent", "--set", "yes", "--cluster", &seeds]).await.exits(0);
-    run(&["node", "heal-after", "--cluster", &seeds]).await.exits(0).says("30m");
+    assert!(run(&["node", "heal-after", "--cluster", &seeds]).await.exits(0).text().contains("down for 30m"));
     assert!(!fs::read_to_string(fixture.path("n3/identity")).expect("readable").contains("\"format\": 16,"));
     for server in two {
         server.kill().await;
