@@ -178,7 +178,7 @@ pub(crate) fn judge(options: &Options, recorder: &mut Recorder, quiet: Nanos) ->
 /// Returns the broken promises of the levels.
 ///
 /// Which levels overlap depends on the number of copies: a read at `quorum` sees a write at `one` with two copies, but
-/// not with three. So once an operator has added a copy, a promise is broken only if it is broken with both numbers.
+/// not with three. So once a key has got a further copy, a promise is broken only if it is broken with both numbers.
 fn broken_promises(recorder: &Recorder, facts: &Facts) -> Vec<finding::Violation> {
     let history = &recorder.history;
     let by = |facts| Vec::from_iter(promises::judge(history, facts).into_iter().flat_map(|judged| judged.violations));

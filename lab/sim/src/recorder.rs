@@ -56,7 +56,7 @@ pub(crate) struct Recorder {
     pub(crate) repeated: BTreeSet<Index>,
     /// The tick at which each node began to act by a finalised upgrade.
     pub(crate) upgraded: BTreeMap<NodeId, Tick>,
-    /// The first tick at which an operator asked for one more copy of each key.
+    /// The first tick at which somebody asked for one more copy of some key.
     pub(crate) copy_added: Option<Tick>,
     /// Retries of blind writes whose earlier attempts no majority remembered.
     pub(crate) unsure: BTreeSet<Index>,

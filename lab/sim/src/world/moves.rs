@@ -72,6 +72,12 @@ impl World {
             if is_operator {
                 self.operate(node, &mut random);
             } else if let Some(next) = self.next(&layout, &mut random) {
+                let copies = |key: Key| key.placed(&next).next.as_ref().map_or(0, PreferenceList::len);
+                if !self.options.has_ring
+                    && Key::all(&self.options).map(copies).max() > Some(self.options.replicas.into())
+                {
+                    self.recorder.copy_added.get_or_insert(self.now);
+                }
                 self.with_node(node, |node, _| node.want(next));
             }
         }
