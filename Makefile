@@ -10,8 +10,8 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := build
-.PHONY: build install deb planted report caught demo quick test test-rust test-e2e test-long upgrade model check fix
-.PHONY: bench doc book help binary wheel npm clients build-tests previous prepare prepare-lints test-all test-doors
+.PHONY: build install deb planted report caught demo quick test test-e2e test-long upgrade model check fix
+.PHONY: bench doc book help binary wheel npm clients build-tests previous prepare prepare-lints test-all
 .PHONY: test-slow test-binary test-benchmarks
 
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -78,8 +78,9 @@ quick: prepare-lints ## check the uncommitted change, or all since the commit BA
 test: test-binary ## run the tests that need only what the build needs: those in Rust, with real processes too
 	scripts/run-tests $(IN_PROFILE) </dev/null
 
-test-slow: prepare ## run the slowest tests in Rust: all planted bugs, more seeds, larger models, 5,000 joins
-	scripts/run-slow-tests $(LOCKED) </dev/null
+test-slow: prepare ## run the tests in Rust that are slow without optimisation: more seeds, larger models, 5,000 joins
+	$(LONG_TEST) --no-fail-fast --test model --test movement --test seeds --test transactions -- --ignored \
+		--skip large_ --skip sixty_clusters --skip the_later_seeds --skip measure_ </dev/null
 
 # A suite that fails does not hide the others. .ci/run names in DONE the targets that it makes itself.
 test-all: ## run both, and the end-to-end tests
@@ -94,14 +95,12 @@ test-benchmarks: binary clients ## run each script in lab/benchmarks/ once, with
 	@scripts/prepare --e2e </dev/null
 	$(PYTEST) --config-file tests/e2e/pytest.ini tests/benchmarks $(ARGS) </dev/null
 
-# Released names.
-test-rust: test test-slow
-test-doors: test-e2e
-
 test-long: binary model ## run what takes hours: all models, SEEDS of each workload, the catalogue, API and install
 	$(LONG_TEST) --test movement -- --ignored sixty_clusters </dev/null
-	$(LONG_TEST) --lib -- --ignored many_clears </dev/null
-	REDIS_SEEDS=1000..3000 $(LONG_TEST) --test drivers redis:: </dev/null
+	$(LONG_TEST) --test seeds -- --ignored the_later_seeds </dev/null
+	$(LONG_TEST) --test damaged -- --ignored </dev/null
+	$(LONG_TEST) --lib -- --ignored many_clears every_planted_bug </dev/null
+	REDIS_SEEDS=1000..3000 $(LONG_TEST) --test drivers -- --include-ignored redis:: growth:: </dev/null
 	MONTH_SEEDS=1..501 HEALTH_SEEDS=500 $(LONG_TEST) --test drivers -- --include-ignored month:: health:: </dev/null
 	scripts/simulate-workloads "$(OPTIMISED)" $(SEEDS) "$(CARGO_TARGET_DIR)/failure" </dev/null
 	"$(OPTIMISED)" sim --catalogue "$(CARGO_TARGET_DIR)/bug-catalogue.md" --trials 2 --seeds 2000 </dev/null

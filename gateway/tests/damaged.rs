@@ -49,13 +49,13 @@ fn damaged_http_requests_break_nothing() {
 }
 
 #[test]
-#[ignore = "takes a minute; `make test-all` runs it"]
+#[ignore = "takes a minute; `make test-long` runs it"]
 fn a_million_damaged_redis_frames_break_nothing() {
     survives("redis", 1_000_000, quorate_gateway::run_any_commands);
 }
 
 #[test]
-#[ignore = "takes a minute; `make test-all` runs it"]
+#[ignore = "takes a minute; `make test-long` runs it"]
 fn a_million_damaged_http_requests_break_nothing() {
     survives("http", 1_000_000, quorate_gateway::read_any_request);
 }

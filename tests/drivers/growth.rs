@@ -320,7 +320,7 @@ fn check(kind: &str, few: Cost, many: Cost, nodes: f64) {
 }
 
 #[test]
-#[ignore = "slow without optimisation; `make test-all` runs it"]
+#[ignore = "slow without optimisation; `make test-long` runs it"]
 fn requests_cost_about_as_much_at_thirty_nodes_as_at_three() {
     let nodes = std::env::var("GROWTH_NODES").map_or(NODES, |nodes| nodes.parse().expect("a number"));
     let [few, many] = [3, nodes].map(|nodes| {

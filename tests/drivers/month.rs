@@ -276,7 +276,7 @@ fn nodes(seed: u64) -> u64 {
 }
 
 #[test]
-#[ignore = "slow without optimisation; `make test-all` runs it"]
+#[ignore = "slow without optimisation; `make test-long` runs it"]
 fn a_cluster_needs_nobody_for_a_month() {
     let seeds = std::env::var("MONTH_SEEDS").unwrap_or("0..1".to_owned());
     let [from, to] = <[&str; 2]>::from(seeds.split_once("..").expect("a range")).map(|it| it.parse().expect("a seed"));

@@ -1,4 +1,4 @@
-"""Real clusters for the tests of the doors. `make test-doors` runs them; QUORATE names the binary."""
+"""Real clusters for the tests from end to end. `make test-e2e` runs them; QUORATE names the binary."""
 
 import contextlib
 import json

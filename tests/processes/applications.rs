@@ -25,7 +25,7 @@ fn blocks() -> Vec<(&'static str, &'static str)> {
 async fn the_page_of_what_applications_use_goes_as_it_says() {
     let mut cluster = TestCluster::start(spec(3)).await;
     let place = tempfile::tempdir().expect("a temporary directory");
-    let binaries = std::path::Path::new(BINARY).parent().expect("a binary lies somewhere");
+    let binaries = std::path::Path::new(BINARY.as_str()).parent().expect("a binary lies somewhere");
     let path = format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap_or_default());
     let mut shell = Command::new("bash");
     shell.current_dir(place.path()).env("PATH", path).env("QUORATE_CLUSTER", cluster.seeds()).kill_on_drop(true);

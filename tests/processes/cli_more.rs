@@ -219,7 +219,7 @@ async fn a_change_whose_answer_cannot_be_printed_says_that_it_was_applied() {
         (&["load", text(&file)], "1 of 1 record stored"),
     ] {
         let shell = Command::new("sh")
-            .args(["-c", "exec \"$@\" > /dev/full", "sh", BINARY])
+            .args(["-c", "exec \"$@\" > /dev/full", "sh", BINARY.as_str()])
             .args(arguments)
             .env("QUORATE_CLUSTER", cluster.seeds())
             .output();
@@ -252,7 +252,7 @@ async fn server_bench_and_compare_each_say_once_that_the_binary_is_not_optimised
     let out = cluster.dir().join("report");
     let out = out.to_str().expect("a path in UTF-8");
     let compare = run(&["compare", "--levels", "one", "--faults", "none", "--seconds", "1", "--out", out]).await;
-    let is_unoptimised = env!("CARGO_BIN_EXE_quorate").ends_with("/debug/quorate");
+    let is_unoptimised = BINARY.ends_with("/debug/quorate");
     for said in [cluster.log(N1), bench.stderr, compare.stderr] {
         let notices = said.lines().filter(|line| line.contains("not optimised") && line.contains("`make install`"));
         assert_eq!(notices.count(), usize::from(is_unoptimised), "{said}");

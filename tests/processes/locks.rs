@@ -19,7 +19,7 @@ use crate::support::wait::PATIENCE;
 #[tokio::test]
 async fn a_holder_that_stood_still_overwrites_nothing() {
     let cluster = TestCluster::start(spec(3)).await;
-    let write = |value| format!("{BINARY} put report {value} --timeout 20s --fence \"$QUORATE_FENCE\"");
+    let write = |value| format!("{} put report {value} --timeout 20s --fence \"$QUORATE_FENCE\"", *BINARY);
     let late = format!("echo held; read line; {}", write("late"));
     let mut first = quorate(&["lock", "job", "--ttl", "900ms", "--", "sh", "-c", &late]);
     first.env("QUORATE_CLUSTER", cluster.seeds()).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -63,12 +63,12 @@ async fn a_command_runs_under_a_lock_and_ends_with_it() {
     lock(&["job"], "kill -9 $$").await.exits(137);
     cluster.cli(&["lock", "job", "--", "/no/such/program"]).await.exits(2).says("cannot run /no/such/program");
     // Each of them has released it.
-    let held = format!("{BINARY} lock job --wait 0s -- true; test $? = 4 && {BINARY} get job --level linearizable");
+    let held = format!("{0} lock job --wait 0s -- true; test $? = 4 && {0} get job --level linearizable", *BINARY);
     let told = lock(&["job", "--wait", "0s"], &held).await.exits(0).says("\"job\" is held by \"process");
     assert!(told.text().starts_with("process "), "{told}");
 
     // Somebody deletes it; the command does not care about SIGTERM.
-    let stubborn = format!("trap '' TERM; {BINARY} del job --level linearizable >&2; while :; do sleep 1; done");
+    let stubborn = format!("trap '' TERM; {} del job --level linearizable >&2; while :; do sleep 1; done", *BINARY);
     let lost = lock(&["job", "--ttl", "1500ms"], &stubborn).await.exits(1);
     lost.says("the lock job was lost, and the command was stopped");
 
@@ -76,7 +76,7 @@ async fn a_command_runs_under_a_lock_and_ends_with_it() {
     let place = tempfile::tempdir().expect("a temporary directory");
     let sign = place.path().join("it lives");
     let child = format!("(trap '' TERM; while :; do touch '{}'; sleep 0.05; done) & wait", sign.display());
-    let loses = format!("{child} & {BINARY} del job --level linearizable >&2; wait");
+    let loses = format!("{child} & {} del job --level linearizable >&2; wait", *BINARY);
     lock(&["job", "--ttl", "1500ms"], &loses).await.exits(1);
     std::fs::remove_file(&sign).expect("it has lived");
     // waits for: the next sign of life

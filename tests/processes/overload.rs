@@ -137,7 +137,7 @@ async fn clients_leave_the_store_the_files_that_it_needs() {
     const FILES: usize = 480;
     let directory = tempfile::tempdir().expect("a directory");
     let binary = directory.path().join("quorate");
-    std::fs::write(&binary, format!("#!/bin/sh\nulimit -n {FILES} && exec {BINARY} \"$@\"\n")).expect("written");
+    std::fs::write(&binary, format!("#!/bin/sh\nulimit -n {FILES} && exec {} \"$@\"\n", *BINARY)).expect("written");
     std::fs::set_permissions(&binary, PermissionsExt::from_mode(0o755)).expect("executable");
     let settings = vec!["store.write_buffer=1 MiB".to_owned()];
     let cluster = TestCluster::start(ClusterSpec { binary, settings, ..spec(1) }).await;

@@ -17,7 +17,7 @@ use crate::support::wait::{PATIENCE, eventually, seen};
 const HOLD: &str = "HOLD_THROWAWAY_CLUSTER";
 
 async fn start(options: &[&str]) -> Cluster {
-    Cluster::builder().binary(BINARY).options(options).start().await.unwrap_or_else(|error| panic!("{error}"))
+    Cluster::builder().binary(BINARY.as_str()).options(options).start().await.unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// A cluster of one node, which is paused.
@@ -77,7 +77,8 @@ async fn each_fault_takes_effect_and_can_be_undone() {
 async fn a_cluster_that_cannot_start_says_why() {
     let error = Cluster::builder().binary("no-such-quorate").start().await.expect_err("no binary");
     assert!(error.to_string().contains("put `quorate` on PATH, or its path into QUORATE"), "{error}");
-    let error = Cluster::builder().binary(BINARY).options(["--nodes", "many"]).start().await.expect_err("no number");
+    let error =
+        Cluster::builder().binary(BINARY.as_str()).options(["--nodes", "many"]).start().await.expect_err("no number");
     assert!(matches!(&error, ClusterError::Ended { log } if log.contains("many")), "{error}");
 }
 

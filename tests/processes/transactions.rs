@@ -13,7 +13,7 @@ use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use crate::support::cli::{Beside, quorate, run};
-use crate::support::cluster::{BINARY, N1, N2, N3, TestCluster, faulty, spec};
+use crate::support::cluster::{BUILT, N1, N2, N3, TestCluster, faulty, spec};
 use crate::support::turns::heavy_turn;
 use crate::support::wait::PATIENCE;
 
@@ -181,7 +181,7 @@ async fn a_consumer_that_is_killed_fifty_times_counts_every_word_once() {
         text.push('\n');
     }
     cluster.cli_with(&["log", "push", "text"], text.as_bytes()).await.exits(0);
-    let program = Path::new(BINARY).with_file_name("examples").join("words");
+    let program = Path::new(BUILT).with_file_name("examples").join("words");
     let start = || {
         let mut consumer = Command::new(&program);
         consumer.args([&cluster.seeds(), "text", "64"]).stdout(Stdio::null()).kill_on_drop(true);

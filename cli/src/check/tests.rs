@@ -179,7 +179,7 @@ fn broken_by(defect: Defect) -> SimReport {
 /// What the simulator finds in a history, this command finds in it too; of the rest it says that it could not judge it.
 /// Scripts write no histories down, and so bugs that only they show are left out.
 #[test]
-#[ignore = "takes minutes; `make test-all` runs it"]
+#[ignore = "takes minutes; `make test-long` runs it"]
 fn every_planted_bug_shows_in_the_history_alone_or_is_said_to_lie_beyond() {
     thread::scope(|scope| {
         for half in 0..2 {

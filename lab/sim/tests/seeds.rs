@@ -103,7 +103,7 @@ fn hold(traffic: Traffic) {
 }
 
 #[test]
-#[ignore = "takes minutes; `make test-all` runs it"]
+#[ignore = "takes minutes; `make test-long` runs it"]
 fn the_later_seeds_of_each_workload_break_no_promise() {
     thread::scope(|scope| {
         for (traffic, seeds) in WORKLOADS {

@@ -25,7 +25,11 @@ fn spellings(text: &str) -> [Vec<u8>; 3] {
 /// Runs a script in 2 GiB of address space, and expects a short refusal. `q` is the binary.
 async fn refused(cluster: &TestCluster, script: &str) -> Ran {
     let mut shell = Command::new("sh");
-    shell.args(["-c", &format!("q() {{ ulimit -v 2097152; exec \"$0\" --timeout 20s \"$@\"; }}; {script}"), BINARY]);
+    shell.args([
+        "-c",
+        &format!("q() {{ ulimit -v 2097152; exec \"$0\" --timeout 20s \"$@\"; }}; {script}"),
+        BINARY.as_str(),
+    ]);
     // Each thread takes address space.
     shell.env("QUORATE_CLUSTER", cluster.seeds()).env("TOKIO_WORKER_THREADS", "2").env("MALLOC_ARENA_MAX", "2");
     shell.current_dir(cluster.dir()).kill_on_drop(true);

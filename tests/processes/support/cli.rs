@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
-use super::cluster::{BINARY, TestCluster};
+use super::cluster::{BINARY, BUILT, TestCluster};
 use super::wait::PATIENCE;
 
 /// How long operations of commands may take that name no other time; as long as a busy machine needs.
@@ -32,12 +32,12 @@ pub(crate) struct Ran {
 /// The binary with these arguments, without what the environment of this process would tell it. It does not outlive the
 /// test.
 pub(crate) fn quorate(arguments: &[&str]) -> Command {
-    isolated(BINARY, arguments)
+    isolated(BINARY.as_str(), arguments)
 }
 
 /// Like [`quorate`], but SIGHUP reaches the binary even if the tests run under `nohup`.
 pub(crate) fn quorate_with_sighup(arguments: &[&str]) -> Command {
-    isolated("env", &[&["--default-signal=HUP", BINARY], arguments].concat())
+    isolated("env", &[&["--default-signal=HUP", BINARY.as_str()], arguments].concat())
 }
 
 fn isolated(program: &str, arguments: &[&str]) -> Command {
@@ -65,7 +65,7 @@ impl Beside {
 
     /// Starts an example of the client.
     pub(crate) fn example(name: &str, cluster: &TestCluster) -> Self {
-        Self::start(Command::new(Path::new(BINARY).with_file_name("examples").join(name)), cluster)
+        Self::start(Command::new(Path::new(BUILT).with_file_name("examples").join(name)), cluster)
     }
 
     pub(crate) async fn line(&mut self) -> String {

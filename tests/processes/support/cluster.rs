@@ -5,6 +5,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
+use std::sync::LazyLock;
 
 use quorate_client::{Client, ClientBuilder};
 use quorate_lab::cluster::{Cluster, ClusterSpec};
@@ -16,8 +17,11 @@ use super::direct::Direct;
 use super::metrics::Metrics;
 use super::wait::{PATIENCE, eventually, seen};
 
-/// The binary under test.
-pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_quorate");
+/// The binary that cargo has built for these tests. The examples lie beside it.
+pub(crate) const BUILT: &str = env!("CARGO_BIN_EXE_quorate");
+
+/// The binary under test: the one that `QUORATE` names, as for the end-to-end tests, or else [`BUILT`].
+pub(crate) static BINARY: LazyLock<String> = LazyLock::new(|| std::env::var("QUORATE").unwrap_or(BUILT.to_owned()));
 
 pub(crate) const N1: NodeId = NodeId(1);
 pub(crate) const N2: NodeId = NodeId(2);
@@ -39,7 +43,7 @@ pub(crate) struct TestCluster {
 
 /// A cluster of the binary under test with nothing special about it.
 pub(crate) fn spec(nodes: u16) -> ClusterSpec {
-    ClusterSpec::new(BINARY, nodes)
+    ClusterSpec::new(&*BINARY, nodes)
 }
 
 /// A setting by which the nodes do not find out for a long time that one of them is silent, however long the test
