@@ -8,9 +8,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_checker::format::{OperationLine, Values, write_line};
+use quorate_checker::history::{Kind, Outcome};
 use quorate_client::ClientBuilder;
 use quorate_protocol::api::failure::ReplicaStatus;
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use crate::answer::{Answer, Ending};
 
@@ -32,83 +34,51 @@ pub(crate) enum Action {
     },
 }
 
-/// One operation. Members that are `None`, empty or false are left out; `value` and `return` never are.
-#[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Line<'a> {
-    pub(crate) process: u64,
-    pub(crate) op: &'static str,
-    pub(crate) key: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) expect: Option<Values>,
-    pub(crate) value: Values,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) observed: Option<Values>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) due: Option<u64>,
-    pub(crate) call: u64,
-    #[serde(rename = "return")]
-    pub(crate) returned: Option<u64>,
-    pub(crate) outcome: &'static str,
-    pub(crate) level: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) token: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) op_id: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) node: Option<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) asked: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) stale: Vec<String>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) refused: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) covers: Option<Vec<String>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) shown: Option<Vec<String>>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) dots: Vec<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) attempts: Option<u32>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) update: bool,
-}
-
-impl Line<'_> {
-    /// The line of an operation, without process, key and level. The times count from the begin of the history. `name`
-    /// gives the text for a value of the answer.
-    pub(crate) fn new(action: Action, times: Range<Duration>, answer: &Answer, name: fn(&Bytes) -> String) -> Self {
+impl Action {
+    /// The line of an operation, without its level. The times count from the begin of the history. `name` gives the
+    /// text for a value of the answer.
+    pub(crate) fn line<'a>(
+        self,
+        process: u64,
+        key: &'a str,
+        times: Range<Duration>,
+        answer: &Answer,
+        name: fn(&Bytes) -> String,
+    ) -> OperationLine<'a> {
         let asked = answer.replicas.iter().filter(|report| report.status != ReplicaStatus::NotAsked);
         let stale = answer.replicas.iter().filter(|report| report.stale);
-        let line = Self {
-            call: nanos(times.start),
-            returned: (answer.ending != Ending::Unknown).then(|| nanos(times.end)),
+        let line = OperationLine {
+            end: (answer.ending != Ending::Unknown).then(|| nanos(times.end)),
             outcome: match answer.ending {
-                Ending::Ok => "ok",
-                Ending::Conflict | Ending::NotApplied => "fail",
-                Ending::Unknown => "unknown",
+                Ending::Ok => Outcome::Ok,
+                Ending::Conflict | Ending::NotApplied => Outcome::Fail,
+                Ending::Unknown => Outcome::Unknown,
             },
-            token: answer.token.map(|token| token.to_string()),
-            op_id: answer.op.map(|op| op.to_string()),
-            node: answer.coordinator.map(|node| node.to_string()),
-            asked: asked.map(|report| report.node.to_string()).collect(),
-            stale: stale.map(|report| report.node.to_string()).collect(),
-            ..Self::default()
+            token: answer.token.map(|token| token.to_string().into()),
+            op_id: answer.op.map(|op| op.to_string().into()),
+            node: answer.coordinator.map(|node| node.to_string().into()),
+            asked: asked.map(|report| report.node.to_string().into()).collect(),
+            stale: stale.map(|report| report.node.to_string().into()).collect(),
+            ..OperationLine::new(process, Kind::Read, key, nanos(times.start))
         };
-        let found = Values(answer.values.iter().map(name).collect());
-        match action {
-            Action::Read => Self { op: "read", value: found, ..line },
-            Action::Write { value, shown } => Self { op: "write", value: Values(vec![value]), shown, ..line },
-            Action::Cas { value, expect, by_token } => {
+        let (found, one) =
+            (Values::shown(answer.values.iter().map(name).collect()), |it: String| Some(Values::One(it.into())));
+        match self {
+            Self::Read => OperationLine { value: Some(found), ..line },
+            Self::Write { value, shown } => {
+                OperationLine { op: Kind::Write, value: one(value), shown: shown.map(Values::list), ..line }
+            }
+            Self::Cas { value, expect, by_token } => {
+                let expect = Values::shown(expect);
                 let observed = (answer.ending == Ending::Conflict && !answer.values_omitted).then_some(found);
                 // Refused means: failed without proof that another value was there. A version can change while the
                 // value stays, when an eventual write arrives that was already replaced.
                 let refused = match answer.ending {
                     Ending::NotApplied => true,
-                    Ending::Conflict => by_token && observed.as_ref().is_none_or(|found| found.0 == expect),
+                    Ending::Conflict => by_token && observed.as_ref().is_none_or(|found| *found == expect),
                     Ending::Ok | Ending::Unknown => false,
                 };
-                Self { op: "cas", value: Values(vec![value]), expect: Some(Values(expect)), observed, refused, ..line }
+                OperationLine { op: Kind::Cas, value: one(value), expect: Some(expect), observed, refused, ..line }
             }
         }
     }
@@ -117,20 +87,6 @@ impl Line<'_> {
 /// Converts a duration to nanoseconds, as histories and reports count time.
 pub(crate) fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
-}
-
-/// The value that was written, or the values that a read returned: null if absent, a list if there are siblings.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Values(pub(crate) Vec<String>);
-
-impl Serialize for Values {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self.0.as_slice() {
-            [] => serializer.serialize_none(),
-            [one] => serializer.serialize_str(one),
-            several => serializer.collect_seq(several),
-        }
-    }
 }
 
 /// The cluster version for a header, from the first node that tells its layout.
@@ -153,8 +109,7 @@ pub(crate) fn header_line(header: &impl Serialize) -> Vec<u8> {
 
 /// Appends a JSON line to the buffer `piece`.
 pub(crate) fn append(piece: &mut Vec<u8>, line: &impl Serialize) {
-    serde_json::to_writer(&mut *piece, line).expect("plain values go into memory");
-    piece.push(b'\n');
+    write_line(line, piece).expect("plain values go into memory");
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ pub mod cluster;
 pub mod compare;
 mod history;
 pub mod level;
+pub mod recorder;
 pub mod rival;
 pub mod stop;
 pub mod story;

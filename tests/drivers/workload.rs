@@ -1,18 +1,17 @@
 //! Several clients, a random load, random faults; judged by checkers that know nothing of the store.
 
-use std::cell::RefCell;
-use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
 use quorate_checker::finding::Allowances;
-use quorate_checker::history::{Action, Detail, History, Nanos, Operation, Outcome, Seen, ValueId};
+use quorate_checker::history::{Action, History, Nanos, Operation, Outcome};
 use quorate_checker::overlap::{self, Promise};
 use quorate_checker::siblings;
-use quorate_client::{Client, Error, Level, Read};
+use quorate_client::Level;
+use quorate_lab::recorder::{Call, Recorder, outcome};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::cluster::{Cluster, NODES, Sometimes, Weather, simulate};
 
@@ -25,115 +24,20 @@ const REPLICAS: u32 = 3;
 /// Far below the client's usual one, so that operations end in doubt.
 const DEADLINE: Duration = Duration::from_millis(600);
 
-/// Everything that was called, on the one clock of the test's host.
-#[derive(Clone)]
-struct Recorder {
-    begun: Instant,
-    history: Rc<RefCell<History>>,
-}
-
-/// A call that has not returned.
-struct Call(usize);
-
-impl Recorder {
-    fn new() -> Self {
-        Self { begun: Instant::now(), history: Rc::default() }
-    }
-
-    fn now(&self) -> Nanos {
-        u64::try_from(self.begun.elapsed().as_nanos()).expect("minutes")
-    }
-
-    fn call(&self, process: u64, key: &str, level: Level, act: impl FnOnce(&mut History) -> (Action, Detail)) -> Call {
-        let call = self.now();
-        let history = &mut *self.history.borrow_mut();
-        let (action, detail) = act(history);
-        let (key, level) = (history.names.key(key), Some(history.names.word(&level.to_string())));
-        let detail = Some(Box::new(detail));
-        history.operations.push(Operation {
-            process,
-            key,
-            action,
-            call,
-            end: None,
-            outcome: Outcome::Unknown,
-            level,
-            detail,
-        });
-        Call(history.operations.len() - 1)
-    }
-
-    fn returned(&self, Call(index): Call, outcome: Outcome) {
-        let end = (outcome != Outcome::Unknown).then(|| self.now());
-        let operation = &mut self.history.borrow_mut().operations[index];
-        (operation.outcome, operation.end) = (outcome, end);
-    }
-
-    fn values(&self, read: &Read) -> Vec<ValueId> {
-        let names = &mut self.history.borrow_mut().names;
-        let mut values: Vec<_> = read.values().map(|value| names.value(&String::from_utf8_lossy(value))).collect();
-        values.sort_unstable();
-        values
-    }
-
-    /// Reads, through one node if it is named.
-    async fn read(
-        &self,
-        process: u64,
-        client: &Client,
-        via: Option<quorate_client::NodeId>,
-        key: &str,
-        level: Level,
-    ) -> Result<Read, Error> {
-        let bucket = client.bucket("default");
-        let bucket = via.map_or(bucket.clone(), |node| bucket.via(node));
-        let call = self.call(process, key, level, |_| (Action::Read { seen: None }, Detail::default()));
-        let read = bucket.get(key).at_level(level).deadline(DEADLINE).await;
-        if let Ok(read) = &read {
-            let seen = match self.values(read).as_slice() {
-                [] => Seen::Absent,
-                [one] => Seen::One(*one),
-                several => Seen::Many(several.into()),
-            };
-            self.history.borrow_mut().operations[call.0].action = Action::Read { seen: Some(seen) };
-        }
-        self.returned(call, if read.is_ok() { Outcome::Ok } else { Outcome::Fail });
-        read
-    }
-
-    /// Replaces what was read.
-    async fn replace(&self, process: u64, client: &Client, read: &Read, key: &str, value: &str) -> Outcome {
-        let covers = Some(self.values(read).into());
-        let write = |history: &mut History| {
-            let value = history.names.value(value);
-            (Action::Write { value }, Detail { covers, context: true, ..Detail::default() })
-        };
-        let call = self.call(process, key, Level::Quorum, write);
-        let put =
-            client.put(key, value.to_owned()).context(read.context()).at_level(Level::Quorum).deadline(DEADLINE).await;
-        let outcome = put.map_or_else(|error| outcome(&error), |_| Outcome::Ok);
-        self.returned(call, outcome);
-        outcome
-    }
-}
-
-fn outcome(error: &Error) -> Outcome {
-    match error.outcome() {
-        quorate_client::Outcome::NotApplied => Outcome::Fail,
-        quorate_client::Outcome::Unknown => Outcome::Unknown,
-    }
-}
-
 /// One client after the other reads, and replaces what it has read.
-async fn load(recorder: Recorder, cluster: Cluster, number: u64, seed: u64) {
+async fn load(recorder: &Recorder, cluster: Cluster, number: u64, seed: u64) {
     let client = cluster.client().await;
     let mut random = SmallRng::seed_from_u64(seed ^ (number << 32));
     // A process does one thing at a time: one that does not know what it did is succeeded by another.
     let mut process = number;
     for round in 0..ROUNDS {
         let key = format!("k{}", random.random_range(0..KEYS));
-        if let Ok(read) = recorder.read(process, &client, None, &key, Level::Quorum).await
-            && recorder.replace(process, &client, &read, &key, &format!("{number}.{round}")).await == Outcome::Unknown
+        let (value, bucket) =
+            (format!("{number}.{round}"), client.default_bucket().at_level(Level::Quorum).deadline(DEADLINE));
+        let call = || Call { process, key: &key, level: "quorum", node: None, at: recorder.now() };
+        if let Ok(read) = recorder.read(call(), bucket.get(&key)).await
+            && outcome(&recorder.replace(call(), bucket.put(&key, value.clone()), &value, &read).await)
+                == Outcome::Unknown
         {
             process += CLIENTS;
         }
@@ -166,8 +70,8 @@ async fn faults(cluster: Cluster, seed: u64) {
 }
 
 async fn a_load_and_its_verdict(cluster: Cluster, seed: u64, [doubts, busy]: [Sometimes; 2]) {
-    let recorder = Recorder::new();
-    let loads = join_all((0..CLIENTS).map(|number| load(recorder.clone(), cluster.clone(), number, seed)));
+    let recorder = Recorder::default();
+    let loads = join_all((0..CLIENTS).map(|number| load(&recorder, cluster.clone(), number, seed)));
     join(loads, faults(cluster.clone(), seed)).await;
     cluster.clear_up();
     cluster.until_settled().await;
@@ -178,13 +82,16 @@ async fn a_load_and_its_verdict(cluster: Cluster, seed: u64, [doubts, busy]: [So
         cluster.until("a read at all replicas has repaired what it met", is_repaired).await;
     }
     let quiet = recorder.now();
-    let last = u64::MAX;
     for key in (0..KEYS).map(|key| format!("k{key}")) {
         for node in NODES {
-            recorder.read(last, &client, Some(node), &key, Level::One).await.expect("it answers");
+            let call = Call { process: u64::MAX, key: &key, level: "one", node: Some(node), at: recorder.now() };
+            recorder
+                .read(call, client.default_bucket().via(node).at_level(Level::One).deadline(DEADLINE).get(&key))
+                .await
+                .expect("it answers");
         }
     }
-    let history = recorder.history.borrow();
+    let history = recorder.history();
     doubts.note(history.operations.iter().any(|operation| operation.outcome == Outcome::Unknown));
     busy.note(judge(&history, quiet));
 }

@@ -54,5 +54,5 @@ mod write;
 
 pub use self::error::{Problem, ReadError};
 pub use self::parse::{Reader, read};
-pub(crate) use self::write::OperationLine;
 pub use self::write::write;
+pub use self::write::{OperationLine, Values, write_line};

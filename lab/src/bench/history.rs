@@ -5,6 +5,7 @@
 //! - Each worker collects lines of its own and hands them over in large pieces, so that writing a history disturbs the
 //!   measurement little. The lines are therefore in no order; checkers sort them.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
 use std::ops::Range;
@@ -13,11 +14,12 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_checker::format::{OperationLine, Values};
 use quorate_client::ClientBuilder;
 use serde::Serialize;
 
 use crate::answer::{Answer, text};
-use crate::history::{Action, Line, append, cluster_version, header_line};
+use crate::history::{Action, append, cluster_version, header_line};
 use crate::level::Levels;
 use crate::workload::{KeyNumber, Stamp, Writer};
 
@@ -130,13 +132,12 @@ impl<'a> Recorder<'a> {
     /// Adds an operation, which lasted for `times`.
     pub(super) fn record(&mut self, key: KeyNumber, action: Action, times: Range<Instant>, answer: &Answer) {
         let (key, begin) = (key.to_key(), self.history.begin);
-        let line = Line::new(action, times.start - begin..times.end - begin, answer, name);
-        let line = Line {
-            process: u64::from(self.process),
-            key: std::str::from_utf8(&key).expect("our keys are text"),
-            level: &self.level,
+        let key = str::from_utf8(&key).expect("our keys are text");
+        let line = action.line(self.process.into(), key, times.start - begin..times.end - begin, answer, name);
+        let line = OperationLine {
+            level: Some(Cow::from(&self.level)),
             // Siblings are left out, because a register cannot have siblings.
-            observed: line.observed.filter(|observed| observed.0.len() <= 1),
+            observed: line.observed.filter(|observed| !matches!(observed, Values::Many(_))),
             attempts: (answer.retries > 0).then_some(answer.retries),
             ..line
         };

@@ -8,13 +8,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
+use quorate_checker::format::{OperationLine, Values};
 use quorate_protocol::client::retry::AttemptOptions;
 use quorate_protocol::{Context, Dot};
 use serde::Serialize;
 
 use super::covers::Versions;
 use crate::answer::{Answer, Ending, text};
-use crate::history::{Action, Line, append, header_line, nanos};
+use crate::history::{Action, append, header_line, nanos};
 
 /// A client's note of one operation.
 #[derive(Clone, Debug)]
@@ -107,19 +108,23 @@ impl Note {
         }
     }
 
-    fn line<'a>(&'a self, key: &'a str, begin: Instant, versions: &Versions<'_>) -> Line<'a> {
+    fn line<'a>(&'a self, key: &'a str, begin: Instant, versions: &Versions<'_>) -> OperationLine<'a> {
         let covers = if let Action::Write { value, .. } = &self.action { versions.covers(value) } else { None };
-        Line {
-            process: self.process,
-            key,
+        OperationLine {
             due: self.due.map(|due| nanos(due - begin)),
-            level: &self.level,
-            covers: covers.map(|values| values.into_iter().map(str::to_owned).collect()),
+            level: Some((&*self.level).into()),
+            covers: covers.map(|values| Values::list(values.into_iter().map(str::to_owned))),
             // A put that was sent again may have more versions than the one that is known.
-            dots: self.dots.iter().filter(|_| self.sendings == 1).map(|(_, dot)| dot.to_string()).collect(),
+            dots: self.dots.iter().filter(|_| self.sendings == 1).map(|(_, dot)| dot.to_string().into()).collect(),
             attempts: self.retries(),
             update: self.update,
-            ..Line::new(self.action.clone(), self.called - begin..self.returned - begin, &self.answer, text)
+            ..self.action.clone().line(
+                self.process,
+                key,
+                self.called - begin..self.returned - begin,
+                &self.answer,
+                text,
+            )
         }
     }
 }

@@ -6,9 +6,11 @@
 //! - *Upon a blind write*: what it covered is unknown. Only the first write of a key is known to cover nothing. That is
 //!   said if other writes of the key say what they replace; otherwise the key is judged as a plain register.
 
+use quorate_checker::format::{OperationLine, Values};
+
 use super::record::{Act, Operation, Run};
 use crate::answer::text;
-use crate::history::{Action, Line, append, header_line};
+use crate::history::{Action, append, header_line};
 
 impl Run {
     /// The history as text. Its processes are the clients, counted from 1.
@@ -16,12 +18,11 @@ impl Run {
         let mut history = header_line(&serde_json::json!({ "replicas": replicas }));
         for (at, operation) in self.operations.iter().enumerate() {
             let Some(action) = self.action(operation) else { continue };
-            let line = Line {
-                process: operation.client as u64 + 1,
-                key: &operation.key,
-                level: &operation.level.to_string(),
-                covers: self.covers(at),
-                ..Line::new(action, operation.call..operation.end, &operation.answer, text)
+            let Operation { client, key, level, call, end, answer, .. } = operation;
+            let line = OperationLine {
+                level: Some(level.to_string().into()),
+                covers: self.covers(at).map(Values::list),
+                ..action.line(*client as u64 + 1, key, *call..*end, answer, text)
             };
             append(&mut history, &line);
         }

@@ -12,11 +12,11 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::join_all;
-use quorate_checker::history::{Action, Detail, History, KeyId, Nanos, Operation, Outcome, Seen, ValueId, WordId};
+use quorate_checker::history::{Action, Detail, History, Operation, Outcome, ValueId};
 use quorate_client::{Bucket, Cas, Error, Expect, Read, Receipt, Session};
 use quorate_lab::level::Levels;
+use quorate_lab::recorder::{Call, Recorder, outcome};
 use quorate_protocol::{Access, Dot, Level};
 use quorate_ring::{NodeId, RingEpoch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
@@ -81,39 +81,31 @@ impl Recorded {
 pub(super) struct Workload<'a> {
     bucket: &'a Bucket,
     key: String,
-    key_id: KeyId,
+    /// The key's name in the history.
+    name: String,
     level: Levels,
-    begin: Instant,
+    /// The names of the levels of reads and of writes.
+    level_names: [String; 2],
+    recorder: Recorder,
     /// Operations under way at each node. The least busy one is asked, so a silent node holds up only one client.
     in_flight: RefCell<BTreeMap<NodeId, u32>>,
     recorded: RefCell<Recorded>,
 }
 
-/// An operation under way.
-#[derive(Clone, Copy)]
-struct Call {
-    process: u64,
-    node: NodeId,
-    at: Nanos,
-}
-
 impl<'a> Workload<'a> {
     pub(super) fn new(bucket: &'a Bucket, key: String, level: Levels, nodes: Vec<NodeId>) -> Self {
-        let mut history = History::default();
         let name = if bucket.name() == "default" { key.clone() } else { format!("{}/{key}", bucket.name()) };
-        let key_id = history.names.key(&name);
-        let (epochs, dots) = (BTreeSet::new(), BTreeMap::new());
+        let level_names = [Access::Read, Access::Write].map(|access| level.name_of(access).to_string());
+        let (history, epochs, dots) = (History::default(), BTreeSet::new(), BTreeMap::new());
         let recorded = RefCell::new(Recorded { key: key.clone(), level, history, epochs, error: None, dots });
         let in_flight = RefCell::new(nodes.into_iter().map(|node| (node, 0)).collect());
-        Self { bucket, key, key_id, level, begin: Instant::now(), in_flight, recorded }
+        Self { bucket, key, name, level, level_names, recorder: Recorder::default(), in_flight, recorded }
     }
 
     /// Returns when every operation has ended: one that was cancelled would be missing from the history.
     pub(super) async fn run(self, schedule: &Schedule, stops_if_denied: bool) -> Recorded {
         join_all((0..CLIENTS).map(|process| self.client(process, schedule, stops_if_denied))).await;
-        let mut recorded = self.recorded.into_inner();
-        recorded.history.operations.sort_by_key(|operation| operation.call);
-        recorded
+        Recorded { history: self.recorder.history().clone(), ..self.recorded.into_inner() }
     }
 
     async fn client(&self, process: u64, schedule: &Schedule, stops_if_denied: bool) {
@@ -142,38 +134,32 @@ impl<'a> Workload<'a> {
     }
 
     async fn read(&self, process: u64, bucket: &Bucket) -> Option<Read> {
-        let call = self.call(process);
-        let answer = bucket.clone().via(call.node).at_level(self.level.read).get(&self.key).await;
-        let read = answer.as_ref().ok();
-        for sibling in read.into_iter().flat_map(Read::siblings) {
-            let value = self.value(&sibling.value);
+        let (call, node) = self.call(process, Access::Read);
+        let answer = self.recorder.read(call, bucket.clone().via(node).at_level(self.level.read).get(&self.key)).await;
+        self.ended(node, answer.as_ref().map(Read::receipt));
+        for sibling in answer.iter().flat_map(Read::siblings) {
+            let value = self.recorder.value(&sibling.value);
             self.recorded.borrow_mut().dots.entry(value).or_default().insert(sibling.dot);
         }
-        // The token of an absent key goes back when its record is purged.
-        let token = read.filter(|read| !read.siblings().is_empty()).and_then(Read::token);
-        let detail = Detail { token: token.map(|token| self.word(token)), ..Detail::default() };
-        let action = Action::Read { seen: read.map(|read| self.seen(read.values())) };
-        self.record(call, action, self.outcome(answer.as_ref().map(Read::receipt)), detail);
         answer.ok()
     }
 
     async fn put(&self, process: u64, bucket: &Bucket, read: &Read, value: String) {
-        let (action, call) = (Action::Write { value: self.value(value.as_bytes()) }, self.call(process));
-        let put = bucket.clone().via(call.node).at_level(self.level.write).put(&self.key, value);
-        let answer = put.context(read.context()).ttl(TTL).await;
-        let shown = Some(self.seen(read.values()).values().into());
-        let detail = Detail { covers: shown.clone(), shown, ..Detail::default() };
-        self.record(call, action, self.outcome(answer.as_ref().map(|written| written.receipt())), detail);
+        let (call, node) = self.call(process, Access::Write);
+        let put = bucket.clone().via(node).at_level(self.level.write).put(&self.key, value.clone()).ttl(TTL);
+        let answer = self.recorder.replace(call, put, &value, read).await;
+        self.ended(node, answer.as_ref().map(|written| written.receipt()));
     }
 
     async fn cas(&self, process: u64, bucket: &Bucket, read: &Read, value: String) {
-        let Ok(old) = read.single() else { return };
-        let (new, call) = (self.value(value.as_bytes()), self.call(process));
-        let cas = bucket.clone().via(call.node).cas(&self.key).expect(old.map_or(Expect::Absent, Expect::Value));
+        let (Ok(old), recorder) = (read.single(), &self.recorder) else { return };
+        let (new, (call, node)) = (recorder.value(value.as_bytes()), self.call(process, Access::Write));
+        let cas = bucket.clone().via(node).cas(&self.key).expect(old.map_or(Expect::Absent, Expect::Value));
         let answer = cas.set(value).ttl(TTL).in_full().await;
-        let outcome = self.outcome(answer.as_ref().map(|changed| changed.receipt()));
+        self.ended(node, answer.as_ref().map(|changed| changed.receipt()));
+        let outcome = outcome(&answer);
         let (outcome, token, found) = match answer.map(|changed| changed.value) {
-            Ok(Cas::Applied { token }) => (outcome, Some(self.word(token)), None),
+            Ok(Cas::Applied { token }) => (outcome, Some(recorder.word(token)), None),
             // The checker treats the value that a conflict found as a read, so the value counts only where reads are
             // linearizable too.
             Ok(Cas::Conflict { current }) => {
@@ -182,61 +168,32 @@ impl<'a> Workload<'a> {
             Err(_) => (outcome, None, None),
         };
         let detail = Detail { token, refused: outcome == Outcome::Fail && found.is_none(), ..Detail::default() };
-        let observed = found.map(|values| self.seen(values.iter()));
-        self.record(call, Action::Cas { expect: self.seen(read.values()), value: new, observed }, outcome, detail);
+        let observed = found.map(|values| recorder.seen(values.iter()));
+        recorder.record(
+            call,
+            Action::Cas { expect: recorder.seen(read.values()), value: new, observed },
+            outcome,
+            detail,
+        );
     }
 
-    fn call(&self, process: u64) -> Call {
+    /// Begins an operation, and chooses its coordinator.
+    fn call(&self, process: u64, access: Access) -> (Call<'_>, NodeId) {
         let mut in_flight = self.in_flight.borrow_mut();
         let least_busy = in_flight.iter_mut().min_by_key(|(_, count)| (**count, rand::random::<u32>()));
         let (node, count) = least_busy.expect("a cluster has a node");
         *count += 1;
-        Call { process, node: *node, at: self.now() }
+        let level = &self.level_names[usize::from(access == Access::Write)];
+        (Call { process, key: &self.name, level, node: Some(*node), at: self.recorder.now() }, *node)
     }
 
-    /// The outcome of an answer. Notes its epoch or its error.
-    fn outcome(&self, answer: Result<&Receipt, &Error>) -> Outcome {
+    /// Notes the epoch or the error of an answer.
+    fn ended(&self, node: NodeId, answer: Result<&Receipt, &Error>) {
+        self.in_flight.borrow_mut().entry(node).and_modify(|count| *count -= 1);
         let mut recorded = self.recorded.borrow_mut();
         recorded.epochs.extend(answer.map(|receipt| receipt.epoch));
-        let Err(error) = answer else { return Outcome::Ok };
-        if !recorded.is_denied() {
+        if let (Err(error), false) = (answer, recorded.is_denied()) {
             recorded.error = Some(error.clone());
         }
-        match error.outcome() {
-            quorate_client::Outcome::NotApplied => Outcome::Fail,
-            quorate_client::Outcome::Unknown => Outcome::Unknown,
-        }
-    }
-
-    fn record(&self, Call { process, node, at }: Call, action: Action, outcome: Outcome, detail: Detail) {
-        self.in_flight.borrow_mut().entry(node).and_modify(|count| *count -= 1);
-        let access = if action.written().is_some() { Access::Write } else { Access::Read };
-        let operation = Operation {
-            process,
-            key: self.key_id,
-            action,
-            call: at,
-            end: (outcome != Outcome::Unknown).then(|| self.now()),
-            outcome,
-            level: Some(self.word(self.level.name_of(access))),
-            detail: Some(Box::new(Detail { node: Some(self.word(node)), ..detail })),
-        };
-        self.recorded.borrow_mut().history.operations.push(operation);
-    }
-
-    fn now(&self) -> Nanos {
-        Nanos::try_from(self.begin.elapsed().as_nanos()).unwrap_or(Nanos::MAX)
-    }
-
-    fn seen<'v>(&self, values: impl Iterator<Item = &'v Bytes>) -> Seen {
-        Seen::of(values.map(|value| self.value(value)).collect())
-    }
-
-    fn value(&self, value: &[u8]) -> ValueId {
-        self.recorded.borrow_mut().history.names.value(&value.escape_ascii().to_string())
-    }
-
-    fn word(&self, word: impl std::fmt::Display) -> WordId {
-        self.recorded.borrow_mut().history.names.word(&word.to_string())
     }
 }

@@ -1,5 +1,6 @@
 //! A history in, lines out.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
@@ -13,10 +14,10 @@ use crate::history::{Action, FinalState, History, Kind, Names, Operation, Outcom
 /// The sink returns an error. The lines written before the error are still there.
 pub fn write(history: &History, mut out: impl Write) -> io::Result<()> {
     if !history.header.is_empty() {
-        line(&BTreeMap::from([("header", &history.header)]), &mut out)?;
+        write_line(&BTreeMap::from([("header", &history.header)]), &mut out)?;
     }
     for operation in &history.operations {
-        line(&OperationLine::of(&history.names, operation), &mut out)?;
+        write_line(&OperationLine::of(&history.names, operation), &mut out)?;
     }
     for state in &history.finals {
         write_final(&history.names, state, &mut out)?;
@@ -50,65 +51,96 @@ fn write_final(names: &Names, state: &FinalState, out: impl Write) -> io::Result
         versions: versions.collect(),
         digest: state.digest.map(|digest| names.word_text(digest)),
     };
-    line(&state, out)
+    write_line(&state, out)
 }
 
-/// The JSON form of an operation, as one line of a history file.
-#[derive(Serialize)]
-pub(crate) struct OperationLine<'a> {
-    process: u64,
-    op: Kind,
-    key: &'a str,
+/// The JSON form of an operation, as one line of a history file. The [format](super) says what each member means.
+#[derive(Clone, Debug, Serialize)]
+#[expect(missing_docs, reason = "the format describes the members")]
+pub struct OperationLine<'a> {
+    pub process: u64,
+    pub op: Kind,
+    pub key: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    expect: Option<Values<'a>>,
+    pub expect: Option<Values<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<Values<'a>>,
+    pub value: Option<Values<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    due: Option<u64>,
-    call: u64,
+    pub due: Option<u64>,
+    pub call: u64,
     #[serde(rename = "return")]
-    end: Option<u64>,
-    outcome: Outcome,
+    pub end: Option<u64>,
+    pub outcome: Outcome,
     #[serde(skip_serializing_if = "Option::is_none")]
-    observed: Option<Values<'a>>,
+    pub observed: Option<Values<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    level: Option<&'a str>,
+    pub level: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    token: Option<&'a str>,
+    pub token: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    op_id: Option<&'a str>,
+    pub op_id: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    node: Option<&'a str>,
+    pub node: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    asked: Vec<&'a str>,
+    pub asked: Vec<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    stale: Vec<&'a str>,
+    pub stale: Vec<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    covers: Option<Values<'a>>,
+    pub covers: Option<Values<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    shown: Option<Values<'a>>,
+    pub shown: Option<Values<'a>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    context: bool,
+    pub context: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    dots: Vec<&'a str>,
+    pub dots: Vec<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    attempts: Option<u32>,
+    pub attempts: Option<u32>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    refused: bool,
+    pub refused: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    update: bool,
+    pub update: bool,
 }
 
 impl<'a> OperationLine<'a> {
+    /// A line with only the members that every operation has. Its operation has not returned.
+    #[must_use]
+    pub fn new(process: u64, op: Kind, key: &'a str, call: u64) -> Self {
+        Self {
+            process,
+            op,
+            key,
+            expect: None,
+            value: None,
+            due: None,
+            call,
+            end: None,
+            outcome: Outcome::Unknown,
+            observed: None,
+            level: None,
+            token: None,
+            op_id: None,
+            node: None,
+            asked: Vec::new(),
+            stale: Vec::new(),
+            covers: None,
+            shown: None,
+            context: false,
+            dots: Vec::new(),
+            attempts: None,
+            refused: false,
+            update: false,
+        }
+    }
+
     pub(crate) fn of(names: &'a Names, operation: &'a Operation) -> Self {
-        let one = |value: ValueId| Values::One(names.value_text(value));
-        let many = |values: &[ValueId]| Values::Many(values.iter().map(|value| names.value_text(*value)).collect());
+        let one = |value: ValueId| Values::One(names.value_text(value).into());
+        let many = |values: &[ValueId]| Values::list(values.iter().map(|value| names.value_text(*value)));
         let all = |seen: &'a Seen| match seen {
             Seen::Absent => Values::Null,
             Seen::One(value) => one(*value),
             Seen::Many(values) => many(values),
         };
-        let word = |word: WordId| names.word_text(word);
+        let word = |word: WordId| Cow::from(names.word_text(word));
         let words = |words: &[WordId]| words.iter().copied().map(word).collect();
         let (value, expect, observed) = match &operation.action {
             Action::Read { seen } => (Some(seen.as_ref().map_or(Values::Null, all)), None, None),
@@ -147,15 +179,36 @@ impl<'a> OperationLine<'a> {
     }
 }
 
-#[derive(Serialize)]
+/// A member that holds values.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
-enum Values<'a> {
+pub enum Values<'a> {
+    /// The key is absent.
     Null,
-    One(&'a str),
-    Many(Vec<&'a str>),
+    /// One value.
+    One(Cow<'a, str>),
+    /// A list, such as the siblings of a key.
+    Many(Vec<Cow<'a, str>>),
 }
 
-fn line(line: &impl Serialize, mut out: impl Write) -> io::Result<()> {
+impl<'a> Values<'a> {
+    /// A list, also of no value or of one.
+    pub fn list(values: impl IntoIterator<Item: Into<Cow<'a, str>>>) -> Self {
+        Self::Many(values.into_iter().map(Into::into).collect())
+    }
+
+    /// What a read has shown: null, a value, or a list of siblings.
+    #[must_use]
+    pub fn shown(mut values: Vec<String>) -> Self {
+        if values.len() > 1 { Self::list(values) } else { values.pop().map_or(Self::Null, |one| Self::One(one.into())) }
+    }
+}
+
+/// Writes one JSON line.
+///
+/// # Errors
+/// The sink returns an error.
+pub fn write_line(line: &impl Serialize, mut out: impl Write) -> io::Result<()> {
     serde_json::to_writer(&mut out, line)?;
     out.write_all(b"\n")
 }
