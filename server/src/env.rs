@@ -125,7 +125,7 @@ impl Network for TokioEnv {
         // A deadline that has passed here has passed on the replica's clock too.
         request.begin_by = request.begin_by.map(|begin_by| connection.tick_at(Tick(begin_by)));
         let within = Duration::from_micros(request.micros_left);
-        match link.answer(connection.any_lane().call(PeerRequest::Forward { request }, within)).await? {
+        match link.answer(connection.any_socket().call(PeerRequest::Forward { request }, within)).await? {
             PeerResponse::Forward(answer) => Ok(answer),
             _ => Err(NoAnswer::Broken),
         }

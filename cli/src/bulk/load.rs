@@ -27,12 +27,12 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::detect::FileOptions;
-use super::lanes::{self, Done, Results};
 use super::put::{Failed, Putter, Retries};
 use super::resume::{Progress, ResumeError, Watermark};
 use super::source::{FileOffset, Source, SourceError, progress_path};
 use super::survey::Survey;
 use super::tally::{Stopped, Tally};
+use super::workers::{self, Done, Results};
 use super::{Record, jsonl};
 use crate::args::globals::{Globals, Output, connect};
 use crate::args::level;
@@ -183,10 +183,11 @@ pub(crate) async fn run(command: Load, globals: &Globals) -> Result<Exit, CliErr
     };
     let records = source.records(start).map_err(CliError::usage)?;
     let (stop, client) = (putter.stop.clone(), putter.client.clone());
-    let results = lanes::run(records, client.ring().partitions(), command.concurrency.into(), &stop, move |records| {
-        let putter = putter.clone();
-        async move { putter.store_all(&records).await }
-    });
+    let results =
+        workers::run(records, client.ring().partitions(), command.concurrency.into(), &stop, move |records| {
+            let putter = putter.clone();
+            async move { putter.store_all(&records).await }
+        });
     let summary = Collector::new(start, end, progress).run(results, &stop, &mut signals).await;
     client.close().await;
     report(&summary, &source, reading, started.elapsed(), globals.output)

@@ -25,7 +25,6 @@ mod dynamodb;
 mod exports;
 pub(crate) mod jsonl;
 mod key;
-pub(crate) mod lanes;
 pub(crate) mod load;
 mod objects;
 pub(crate) mod pieces;
@@ -37,6 +36,7 @@ pub(crate) mod source;
 mod survey;
 pub(crate) mod tally;
 pub(crate) mod tsv;
+pub(crate) mod workers;
 
 /// How records are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -22,13 +22,13 @@ use crate::{Answered, Body, Bucket, Command, Error, Inapplicable, Level, NodeId,
 #[cfg_attr(not(feature = "internal"), expect(unreachable_pub, reason = "only that feature exports it"))]
 pub struct Drafts {
     /// The draft of each key. `None` once the try has ended.
-    keys: Mutex<Option<BTreeMap<Name, Draft>>>,
+    keys: Mutex<Option<BTreeMap<Name, KeyChanges>>>,
     /// Makes commands run one at a time, because each command must see the one before it.
     turn: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Draft {
+pub(super) struct KeyChanges {
     pub(super) token: Option<Token>,
     /// Two reads have found different versions.
     pub(super) has_changed: bool,
@@ -40,7 +40,7 @@ pub(super) struct Draft {
     updates: u32,
 }
 
-impl Draft {
+impl KeyChanges {
     pub(super) fn is_edited(&self) -> bool {
         !matches!(self.commands[..], [] | [Command::Delete])
     }
@@ -96,15 +96,15 @@ impl Drafts {
         Ok(self.edit(&bucket.target_of(key.clone()), command).await?.0)
     }
 
-    pub(super) fn with<T>(&self, name: Name, work: impl FnOnce(&mut Draft) -> T) -> Option<T> {
+    pub(super) fn with<T>(&self, name: Name, work: impl FnOnce(&mut KeyChanges) -> T) -> Option<T> {
         self.keys.lock().as_mut().map(|keys| work(keys.entry(name).or_default()))
     }
 
-    pub(super) fn end(&self) -> BTreeMap<Name, Draft> {
+    pub(super) fn end(&self) -> BTreeMap<Name, KeyChanges> {
         self.keys.lock().take().unwrap_or_default()
     }
 
-    fn of<T>(&self, target: &Target, work: impl FnOnce(&mut Draft) -> T) -> Result<T, Error> {
+    fn of<T>(&self, target: &Target, work: impl FnOnce(&mut KeyChanges) -> T) -> Result<T, Error> {
         let ended = || Error::TransactionEnded { operation: target.operation(Verb::Edit, None, None) };
         self.with((Arc::clone(&target.bucket), target.key.clone()), work).ok_or_else(ended)
     }

@@ -32,11 +32,11 @@ pub const NEWCOMERS_MAX: usize = 128;
 /// silently.
 const OF_A_NODE: usize = 4;
 
-/// The most peer connections (lanes) from a node to all its peers together, unless the node has more peers than this.
-const LANES_MAX: usize = 16;
+/// The most sockets from a node to all its peers together, unless the node has more peers than this.
+const SOCKETS_MAX: usize = 16;
 
-/// Connections of one other node that has the most [`lanes`].
-pub const OF_A_NODE_MAX: usize = OF_A_NODE - 1 + LANES_MAX / 2;
+/// Connections of one other node that has the most [`sockets`].
+pub const OF_A_NODE_MAX: usize = OF_A_NODE - 1 + SOCKETS_MAX / 2;
 
 /// Connections of operators, who ask something and leave.
 pub const OPERATORS_MAX: usize = 16;
@@ -141,11 +141,11 @@ fn oldest_of_busiest_address(open: impl Iterator<Item = (u64, Activity)>) -> Opt
 
 /// How many sockets a node opens for its requests to each peer: over all peers, one for each core.
 #[must_use]
-pub fn lanes(cores: usize, peers: usize) -> usize {
-    (cores.min(LANES_MAX) / peers.max(2)).max(1)
+pub fn sockets(cores: usize, peers: usize) -> usize {
+    (cores.min(SOCKETS_MAX) / peers.max(2)).max(1)
 }
 
 /// Connections that are not of clients, at most.
 pub fn others_max(members: usize) -> usize {
-    NEWCOMERS_MAX + OF_A_NODE * members + LANES_MAX + OPERATORS_MAX + SCRAPERS_MAX
+    NEWCOMERS_MAX + OF_A_NODE * members + SOCKETS_MAX + OPERATORS_MAX + SCRAPERS_MAX
 }

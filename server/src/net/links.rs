@@ -7,15 +7,15 @@
 //! A peer is *up* while it is connected, has answered a heartbeat, and gives signs of life. The link replaces a
 //! connection that stays silent for long.
 //!
-//! A connection has one or more *lanes*, each a socket with its own task at both ends. So a large machine uses several
-//! cores for one peer. The requests of a coordinator shard take one lane, and keep their order.
+//! A connection has one or more sockets, each with its own task at both ends. So a large machine uses several
+//! cores for one peer. The requests of a coordinator shard take one socket, and keep their order.
 
 mod batching;
 mod connection;
 mod heartbeat;
-mod lane;
 mod pump;
 mod reply;
+mod socket;
 #[cfg(test)]
 mod tests;
 
@@ -28,8 +28,6 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 pub(crate) use connection::ask;
 #[cfg(test)]
 pub(crate) use connection::dial;
-use lane::Lane;
-pub(crate) use lane::{Queued, context};
 use parking_lot::Mutex;
 use quorate_node::admission::memory::Memory;
 use quorate_node::membership::failure_detector;
@@ -44,6 +42,8 @@ use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 use quorate_rpc::kv::PeerTrouble;
 pub(crate) use reply::ReplyTo;
+use socket::Socket;
+pub(crate) use socket::{Queued, context};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -61,7 +61,7 @@ const SUCCESSORS: usize = 4;
 /// A connection to one incarnation of a peer. The remote clock bound ends with it.
 pub(crate) struct Connection {
     /// The sockets to the peer. There is at least one.
-    lanes: Vec<Arc<Lane>>,
+    sockets: Vec<Arc<Socket>>,
     /// The peer's incarnation.
     pub(crate) incarnation: IncarnationId,
     /// The protocol version of the connection, which carries no message of a later version.
@@ -78,18 +78,18 @@ impl Drop for Connection {
 }
 
 impl Connection {
-    /// The lane for calls that are not batched.
-    pub(crate) fn lane(&self) -> &Lane {
-        &self.lanes[0]
+    /// The socket for calls that are not batched.
+    pub(crate) fn socket(&self) -> &Socket {
+        &self.sockets[0]
     }
 
-    /// A lane for a forwarded request, which needs no order.
-    pub(crate) fn any_lane(&self) -> &Lane {
-        if let [only] = &self.lanes[..] { only } else { &self.lanes[rand::random_range(..self.lanes.len())] }
+    /// A socket for a forwarded request, which needs no order.
+    pub(crate) fn any_socket(&self) -> &Socket {
+        if let [only] = &self.sockets[..] { only } else { &self.sockets[rand::random_range(..self.sockets.len())] }
     }
 
     fn close(&self) {
-        self.lanes.iter().for_each(|lane| lane.close());
+        self.sockets.iter().for_each(|socket| socket.close());
     }
 
     /// Returns a lower bound on the peer's clock at the time when this node's clock shows `at`.
@@ -223,7 +223,7 @@ impl Link {
     /// Sends a request, or answers it at once with `PeerDown` or `Overloaded`.
     fn send(&self, shard: usize, mut outgoing: Queued) {
         let connection = self.connection.load();
-        let Some(connection @ Connection { lanes, .. }) = connection.as_deref().filter(|_| self.is_up()) else {
+        let Some(connection @ Connection { sockets, .. }) = connection.as_deref().filter(|_| self.is_up()) else {
             return outgoing.reply.down();
         };
         if let Some(begin_by) = outgoing.call.request.begin_by_mut() {
@@ -235,7 +235,7 @@ impl Link {
             return outgoing.reply.overloaded();
         };
         outgoing.reply.reservation = reservation;
-        lanes[shard % lanes.len()].send(outgoing);
+        sockets[shard % sockets.len()].send(outgoing);
     }
 
     /// Notes that this node has accepted a handshake of the peer.

@@ -32,7 +32,7 @@ fn messages(node: &TestNode, kind: &str) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_and_its_answer_count_once_each_where_they_are_sent() {
-    // No heartbeat but the first, on one lane.
+    // No heartbeat but the first, on one socket.
     let [n1, n2] = pair(&["peer.heartbeat_interval=20s", "peer.heartbeat_timeout=25s", "node.worker_threads=2"]).await;
     service::write(&n1.server.node, put("k", "v", Level::All)).await.expect("both store it");
     assert_eq!((messages(&n1, "request"), messages(&n2, "reply")), (2, 2), "the announcement and the write");

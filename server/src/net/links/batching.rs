@@ -19,7 +19,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::ReplyTo;
-use super::lane::Queued;
+use super::socket::Queued;
 use crate::trace::Span;
 use crate::wire::{CALLS_MAX, ReplicaCall};
 

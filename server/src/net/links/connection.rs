@@ -8,7 +8,7 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBuilder};
 use futures::FutureExt;
 use futures::future::try_join_all;
-use quorate_node::admission::connections::lanes;
+use quorate_node::admission::connections::sockets;
 use quorate_node::membership::failure_detector::FailureDetector;
 use quorate_node::message::{NoAnswer, TaskRequest, TaskResponse};
 use quorate_node::snapshot::message::Request;
@@ -66,17 +66,17 @@ async fn greet_until_remembered(server: &Server, link: &Link) -> Infallible {
     std::future::pending().await
 }
 
-/// Opens the connection for requests, with all its lanes. A node of an earlier version takes only one.
-async fn dial_lanes(server: &Server, link: &Link) -> Result<Connection, PeerTrouble> {
+/// Opens the connection for requests, with all its sockets.
+async fn dial_sockets(server: &Server, link: &Link) -> Result<Connection, PeerTrouble> {
     let dial = || dial(server, link.member.id, &link.member.address, Class::Peer);
     let mut first = dial().await?;
     let peers = server.links.by_node.load().len();
-    let count = lanes(cores(&server.config), peers);
+    let count = sockets(cores(&server.config), peers);
     for mut further in try_join_all((1..count).map(|_| dial())).await? {
         if further.incarnation != first.incarnation {
             return Err(PeerTrouble::Broken);
         }
-        first.lanes.append(&mut further.lanes);
+        first.sockets.append(&mut further.sockets);
     }
     Ok(first)
 }
@@ -90,7 +90,7 @@ async fn dial_until_welcome(server: &Server, link: &Link) -> Connection {
         .with_jitter();
     let mut waits = builder.build();
     loop {
-        match dial_lanes(server, link).await {
+        match dial_sockets(server, link).await {
             Ok(connection) => return connection,
             Err(trouble) => {
                 if link.trouble().as_ref() != Some(&trouble) {
@@ -148,8 +148,8 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
     // Record the handshake before this node may serve: its readiness waits for every peer that has answered.
     link.member.update(FailureDetector::greeted);
     let (incarnation, clock) = (standing.run, RemoteClock::new(Tick(tick), heard).into());
-    let lanes = vec![pump::start(server.node.env.server(), link, incarnation, stream)];
-    let connection = Connection { lanes, incarnation, version, clock, bulk: None.into() };
+    let sockets = vec![pump::start(server.node.env.server(), link, incarnation, stream)];
+    let connection = Connection { sockets, incarnation, version, clock, bulk: None.into() };
     if is_remembered {
         catch_up(server, to, &connection, within).await;
         server.node.identity.update(|check| check.heard(to, true));
@@ -164,7 +164,7 @@ async fn catch_up(server: &Server, peer: NodeId, connection: &Connection, within
         return;
     }
     let header = layout::header(server, server.node.epoch());
-    if let Ok((_, header)) = connection.lane().ask(TaskRequest::Ping, header, within).await {
+    if let Ok((_, header)) = connection.socket().ask(TaskRequest::Ping, header, within).await {
         let _a_full_disk_still_serves_reads = layout::hear(&server.node.env.server(), peer, &header).await;
     }
 }
@@ -248,8 +248,8 @@ pub(crate) async fn ask(
         // The peer has restarted with an older binary since the task checked its version.
         return Err(NoAnswer::Unreachable);
     }
-    let lane = if matches!(request, TaskRequest::Propose(_)) { connection.any_lane() } else { connection.lane() };
-    let answered = link.answer(lane.ask(request, link.header(server), within)).await;
+    let socket = if matches!(request, TaskRequest::Propose(_)) { connection.any_socket() } else { connection.socket() };
+    let answered = link.answer(socket.ask(request, link.header(server), within)).await;
     if is_bulk && answered.is_err() {
         main.bulk.lock().await.take_if(|bulk| Arc::ptr_eq(bulk, &connection));
     }

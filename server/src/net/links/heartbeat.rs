@@ -8,7 +8,7 @@
 //! - *A sign of life* is an answer in time. So is a piece of a large message that arrives, and a full socket that takes
 //!   bytes again, because the peer has read from it.
 //! - *Upon a heartbeat that is due*: report to [`quorate_node::membership::failure_detector`] whether there was a sign
-//!   since the last one. Each lane needs its own: a firewall may drop one socket and not the others.
+//!   since the last one. Each socket needs its own: a firewall may drop one socket and not the others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +24,7 @@ use quorate_rpc::frame::Watch;
 use quorate_rpc::kv::PeerTrouble;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::lane::{Job, Lane};
+use super::socket::{Job, Socket};
 use super::{Connection, Link};
 use crate::clock::micros;
 use crate::membership::layout;
@@ -54,31 +54,31 @@ impl Watch for Signs {
     fn holds(&self, _: usize) {}
 }
 
-/// Whether all lanes have had a sign since this was last true.
-fn take_signs(lanes: &[Arc<Lane>]) -> bool {
-    let signs = || lanes.iter().map(|lane| &lane.signs.0);
+/// Whether all sockets have had a sign since this was last true.
+fn take_signs(sockets: &[Arc<Socket>]) -> bool {
+    let signs = || sockets.iter().map(|socket| &socket.signs.0);
     signs().all(|it| it.load(Ordering::Relaxed)) && signs().all(|it| it.swap(false, Ordering::Relaxed))
 }
 
 /// Sends heartbeats until the connection breaks or stays silent; returns which.
 pub(super) async fn run(server: &Arc<Server>, link: &Link, connection: &Connection) -> PeerTrouble {
-    let (lanes, mut due) = (&connection.lanes, interval(server.config.peer.heartbeat_interval));
+    let (sockets, mut due) = (&connection.sockets, interval(server.config.peer.heartbeat_interval));
     due.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let beat = |header: Header| {
         let timeout = Duration::from_micros(link.member.detector().timeout_micros());
-        try_join_all(Vec::from_iter(lanes.iter().map(|lane| ping(lane, header.clone(), timeout))))
+        try_join_all(Vec::from_iter(sockets.iter().map(|socket| ping(socket, header.clone(), timeout))))
     };
     let (mut beats, mut ways) = (FuturesUnordered::new(), Ways::new(Instant::now()));
     let mut layouts = server.layout_changed.subscribe();
-    let mut broken = select_all(lanes.iter().map(|lane| Box::pin(lane.ended.cancelled())));
+    let mut broken = select_all(sockets.iter().map(|socket| Box::pin(socket.ended.cancelled())));
     loop {
         tokio::select! {
             _ = &mut broken => return PeerTrouble::Broken,
             _ = due.tick() => {
                 let (now, sync_now) = (server.node.now(), &server.node.sync_now);
-                let detector = link.change(Some(PeerTrouble::Silent), |it| it.beat(now, take_signs(lanes), sync_now));
+                let detector = link.change(Some(PeerTrouble::Silent), |it| it.beat(now, take_signs(sockets), sync_now));
                 let expired_by = if detector.is_silent() { Tick(u64::MAX) } else { now };
-                lanes.iter().for_each(|lane| lane.push(Job::Expire(expired_by)));
+                sockets.iter().for_each(|socket| socket.push(Job::Expire(expired_by)));
                 if detector.needs_new_connection() {
                     return PeerTrouble::Silent;
                 }
@@ -103,9 +103,9 @@ pub(super) async fn run(server: &Arc<Server>, link: &Link, connection: &Connecti
     }
 }
 
-async fn ping(lane: &Lane, header: Header, timeout: Duration) -> Result<(Pong, Exchange), NoAnswer> {
+async fn ping(socket: &Socket, header: Header, timeout: Duration) -> Result<(Pong, Exchange), NoAnswer> {
     let sent = Instant::now();
-    let PeerResponse::Ping(pong) = lane.call(PeerRequest::Ping { header }, timeout).await? else {
+    let PeerResponse::Ping(pong) = socket.call(PeerRequest::Ping { header }, timeout).await? else {
         return Err(NoAnswer::Broken);
     };
     let exchange = Exchange { sent, shown: pong.tick, heard: Instant::now() };
@@ -119,7 +119,7 @@ async fn hear_beat(server: &Arc<Server>, link: &Link, connection: &Connection, p
     server.node.storage.peers.note_position(link.member.id, connection.incarnation, pong.header.position);
     let _answers_count = layout::hear(server, link.member.id, &pong.header).await;
     connection.clock.lock().hear(Tick(pong.tick), server.node.now());
-    // The answer may have waited for those of other lanes.
+    // The answer may have waited for those of other sockets.
     let age_micros = micros(exchange.sent.elapsed());
     let ahead_ms = server.node.clock().hear(link.member.id, pong.wall_ms, age_micros, server.node.moment());
     if let Some(ahead_ms) = ahead_ms {

@@ -1,4 +1,4 @@
-//! The pump: the task that owns the socket of a [`Lane`]. It sends what is queued there, and delivers the answers.
+//! The pump: the task that owns the stream of a [`Socket`]. It sends what is queued there, and delivers the answers.
 //!
 //! **Promise.** Each request is answered once: by the peer, or by a failure when it expires or the pump ends. The pump
 //! reads answers also while the socket is full. A message that is given up before it is written never leaves.
@@ -26,7 +26,7 @@ use tokio::sync::oneshot;
 
 use super::batching::{Batch, Notifications, Yields, batches};
 use super::heartbeat::Signs;
-use super::lane::{Answer, Job, Lane, MESSAGES_MAX, Queued};
+use super::socket::{Answer, Job, MESSAGES_MAX, Queued, Socket};
 use super::{Link, ReplyTo};
 use crate::membership::layout;
 use crate::net::counted::Sent;
@@ -44,8 +44,8 @@ struct Pump {
     server: Arc<Server>,
     link: Arc<Link>,
     incarnation: IncarnationId,
-    lane: Arc<Lane>,
-    socket: Faulty<Transport<Response<PeerResponse>, Message, Stream, Arc<Signs>>, Message>,
+    socket: Arc<Socket>,
+    stream: Faulty<Transport<Response<PeerResponse>, Message, Stream, Arc<Signs>>, Message>,
     /// The requests of the next messages.
     taken: Vec<Queued>,
     notifications: Notifications,
@@ -55,18 +55,18 @@ struct Pump {
     calls: HashMap<u64, oneshot::Sender<Answer>>,
 }
 
-/// Starts a pump on a stream whose handshake is done. The pump runs until the stream breaks, or the lane is closed.
-pub(super) fn start(server: Arc<Server>, link: Arc<Link>, incarnation: IncarnationId, stream: Stream) -> Arc<Lane> {
-    let lane = Arc::new(Lane::new(server.config.peer.queue_max));
-    let socket = framed_under(stream, Arc::clone(&lane.signs));
-    let socket = Faulty::new(socket, server.faults.link(link.member.id), Sent::new(&server.metrics));
+/// Starts a pump on a stream whose handshake is done. The pump runs until the stream breaks, or the socket is closed.
+pub(super) fn start(server: Arc<Server>, link: Arc<Link>, incarnation: IncarnationId, stream: Stream) -> Arc<Socket> {
+    let socket = Arc::new(Socket::new(server.config.peer.queue_max));
+    let stream = framed_under(stream, Arc::clone(&socket.signs));
+    let stream = Faulty::new(stream, server.faults.link(link.member.id), Sent::new(&server.metrics));
     let (taken, notifications, unsent, batches, calls) = Default::default();
     let pump = Pump {
         server,
         link,
         incarnation,
-        lane: Arc::clone(&lane),
-        socket,
+        socket: Arc::clone(&socket),
+        stream,
         taken,
         notifications,
         unsent,
@@ -74,28 +74,28 @@ pub(super) fn start(server: Arc<Server>, link: Arc<Link>, incarnation: Incarnati
         calls,
     };
     tokio::spawn(pump.run());
-    lane
+    socket
 }
 
 impl Drop for Pump {
     fn drop(&mut self) {
-        self.lane.close();
-        self.lane.take_jobs();
-        self.lane.take_requests(&mut self.taken, usize::MAX);
-        self.lane.ended.cancel();
+        self.socket.close();
+        self.socket.take_jobs();
+        self.socket.take_requests(&mut self.taken, usize::MAX);
+        self.socket.ended.cancel();
     }
 }
 
 impl Pump {
     async fn run(mut self) {
-        let (lane, mut yields, batch_max) =
-            (Arc::clone(&self.lane), Yields::default(), self.server.config.peer.batch_max);
+        let (socket, mut yields, batch_max) =
+            (Arc::clone(&self.socket), Yields::default(), self.server.config.peer.batch_max);
         loop {
             if let Err(error) = poll_fn(|cx| self.poll(cx)).await {
                 return tracing::debug!(peer = %self.link.member.id, %error, "connection ended");
             }
-            yields.gather(|| lane.waiting(), batch_max).await;
-            lane.take_requests(&mut self.taken, batch_max);
+            yields.gather(|| socket.waiting(), batch_max).await;
+            socket.take_requests(&mut self.taken, batch_max);
             if !self.link.is_up() {
                 // The operations of these requests saw the peer up a moment ago. Dropping the requests delivers
                 // `PeerDown`.
@@ -107,7 +107,9 @@ impl Pump {
 
     /// Works on the socket until there are further replica requests.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let (jobs, false) = self.lane.take_jobs() else { return Poll::Ready(Err(io::ErrorKind::NotConnected.into())) };
+        let (jobs, false) = self.socket.take_jobs() else {
+            return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
+        };
         jobs.into_iter().for_each(|job| self.run_job(job));
         self.notifications.take_due(cx, &mut self.taken);
         if !self.taken.is_empty() {
@@ -115,10 +117,10 @@ impl Pump {
             batches(&mut self.taken, now).into_iter().for_each(|batch| self.begin(batch, now));
         }
         self.write(cx)?;
-        while let Poll::Ready(response) = self.socket.poll_next_unpin(cx) {
+        while let Poll::Ready(response) = self.stream.poll_next_unpin(cx) {
             self.receive(response.ok_or(io::ErrorKind::UnexpectedEof)??)?;
         }
-        self.lane.poll_requests(cx, self.batches.len() < MESSAGES_MAX).map(Ok)
+        self.socket.poll_requests(cx, self.batches.len() < MESSAGES_MAX).map(Ok)
     }
 
     fn run_job(&mut self, job: Job) {
@@ -150,7 +152,7 @@ impl Pump {
         self.server.metrics.replica_requests.inc_by(calls.len() as u64);
         let micros = calls.iter().map(|call| call.micros_left).max().unwrap_or(0).saturating_add(SLACK_MICROS);
         let message = PeerRequest::Replica { calls: Calls(calls), header: self.link.header(&self.server) };
-        let mut request = self.lane.request(message, Duration::from_micros(micros));
+        let mut request = self.socket.request(message, Duration::from_micros(micros));
         span.inspect(|span| request.context.trace_context = span.context());
         self.batches.push_back((request.id, now.after(micros), replies));
         self.unsent.push_back(Message::Request(request));
@@ -162,13 +164,13 @@ impl Pump {
     }
 
     fn write(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        while !self.unsent.is_empty() && self.socket.poll_ready_unpin(cx)?.is_ready() {
+        while !self.unsent.is_empty() && self.stream.poll_ready_unpin(cx)?.is_ready() {
             let message = self.unsent.pop_front().expect("there is one");
-            if let (Some(id), Err(_too_long_for_a_frame)) = (id_of(&message), self.socket.start_send_unpin(message)) {
+            if let (Some(id), Err(_too_long_for_a_frame)) = (id_of(&message), self.stream.start_send_unpin(message)) {
                 self.refuse(id, &Refusal::TooLarge);
             }
         }
-        let _it_wakes_the_task = self.socket.poll_flush_unpin(cx)?;
+        let _it_wakes_the_task = self.stream.poll_flush_unpin(cx)?;
         Ok(())
     }
 
@@ -187,10 +189,10 @@ impl Pump {
         };
         if let Some(waiting) = self.take_batch(id) {
             let PeerResponse::Replica(replies) = answer else { return Err(io::ErrorKind::InvalidData.into()) };
-            self.lane.signs.note();
+            self.socket.signs.note();
             self.deliver(waiting, replies);
         } else if let Some(caller) = self.calls.remove(&id) {
-            self.lane.signs.note();
+            self.socket.signs.note();
             let _it_may_have_left = caller.send(Ok(answer));
         }
         Ok(())

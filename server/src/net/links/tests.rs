@@ -38,26 +38,26 @@ fn large(server: &Server) -> Queued {
     }
 }
 
-/// A link that is up, and the far end of each lane.
-fn connect<const LANES: usize>(server: &Arc<Server>) -> (Arc<Link>, Connection, [DuplexStream; LANES]) {
+/// A link that is up, and the far end of each socket.
+fn connect<const SOCKETS: usize>(server: &Arc<Server>) -> (Arc<Link>, Connection, [DuplexStream; SOCKETS]) {
     let (link, incarnation) = (server.links.peer(N2).expect("a member"), IncarnationId(1));
     link.answered(incarnation, &server.node.sync_now);
-    let mut lanes = Vec::new();
-    let far = [(); LANES].map(|()| {
+    let mut sockets = Vec::new();
+    let far = [(); SOCKETS].map(|()| {
         let (near, far) = duplex(PIECE_BYTES);
-        lanes.push(pump::start(Arc::clone(server), Arc::clone(&link), incarnation, Box::new(near)));
+        sockets.push(pump::start(Arc::clone(server), Arc::clone(&link), incarnation, Box::new(near)));
         far
     });
     let clock = RemoteClock::new(Tick(0), server.node.now()).into();
-    (link, Connection { lanes, incarnation, version: ProtocolVersion::NEWEST, clock, bulk: None.into() }, far)
+    (link, Connection { sockets, incarnation, version: ProtocolVersion::NEWEST, clock, bulk: None.into() }, far)
 }
 
 impl Link {
     /// Gives it a connection whose requests wait for ever.
     pub(crate) fn connect_to_nothing(&self) {
-        let (lanes, clock) = (vec![Lane::new(64).into()], RemoteClock::new(Tick(0), Tick(0)).into());
+        let (sockets, clock) = (vec![Socket::new(64).into()], RemoteClock::new(Tick(0), Tick(0)).into());
         let (incarnation, version) = (IncarnationId(1), ProtocolVersion::NEWEST);
-        self.connection.store(Some(Connection { lanes, incarnation, version, clock, bulk: None.into() }.into()));
+        self.connection.store(Some(Connection { sockets, incarnation, version, clock, bulk: None.into() }.into()));
     }
 }
 
@@ -67,7 +67,7 @@ async fn a_peer_that_reads_large_messages_slowly_is_up_and_one_that_stops_is_dow
     let mut cluster = TestCluster::of(2, &[]).await;
     let server = &cluster.start(N1).server;
     let (link, connection, [mut far]) = connect(server);
-    (0..8).for_each(|_| connection.lane().send(large(server)));
+    (0..8).for_each(|_| connection.socket().send(large(server)));
     let slow_reader = async {
         let mut piece = vec![0; PIECE_BYTES];
         for _ in 0..50 {
@@ -89,7 +89,7 @@ async fn a_peer_that_reads_large_messages_slowly_is_up_and_one_that_stops_is_dow
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_lane_that_is_silent_or_broken_ends_the_connection() {
+async fn one_socket_that_is_silent_or_broken_ends_the_connection() {
     let mut cluster = TestCluster::of(2, &[]).await;
     let server = &cluster.start(N1).server;
     for expected in [PeerTrouble::Silent, PeerTrouble::Broken] {
@@ -111,9 +111,9 @@ async fn a_dropped_call_is_cancelled_and_one_that_timed_out_behind_a_full_socket
     let mut cluster = TestCluster::of(2, &[]).await;
     let server = &cluster.start(N1).server;
     let (link, connection, [far]) = connect(server);
-    let (lane, far): (_, Far) = (connection.lane(), framed(far));
-    let ask = |within| lane.ask(TaskRequest::Ping, link.header(server), within);
-    lane.send(large(server));
+    let (socket, far): (_, Far) = (connection.socket(), framed(far));
+    let ask = |within| socket.ask(TaskRequest::Ping, link.header(server), within);
+    socket.send(large(server));
     assert!(timeout(SECOND, ask(2 * SECOND)).await.is_err());
     assert_eq!(ask(SECOND).await.err(), Some(NoAnswer::TimedOut));
 
@@ -128,12 +128,12 @@ async fn a_dropped_call_is_cancelled_and_one_that_timed_out_behind_a_full_socket
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_many_cores_writes_over_several_lanes() {
+async fn a_node_with_many_cores_writes_over_several_sockets() {
     let nodes = three(&["node.worker_threads=16"]).await;
     let server = &nodes[0].server;
     let connection = server.links.peer(N2).and_then(|link| link.connection()).expect("it is up");
     for key in 0..64 {
         service::write(&server.node, put(key.to_string().leak(), "v", Level::All)).await.expect("all are there");
     }
-    assert_eq!(connection.lanes.iter().filter(|lane| !lane.ended.is_cancelled()).count(), 8);
+    assert_eq!(connection.sockets.iter().filter(|socket| !socket.ended.is_cancelled()).count(), 8);
 }

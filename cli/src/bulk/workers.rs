@@ -1,19 +1,19 @@
 //! Concurrent loading: works on many records at a time, but on the records of one key in the order of the file.
 //!
 //! ```text
-//!                    +-> lane 0: one batch after the other --+
-//!   records, read ---+-> lane 1                              +-> results, in the order in which they are done
-//!   by one thread    +-> ..                                  |
-//!                    +-> lane n                             -+
-//!                a key always goes to the same lane
+//!                    +-> worker 0: one batch after the other --+
+//!   records, read ---+-> worker 1                              +-> results, in the order in which they are done
+//!   by one thread    +-> ..                                    |
+//!                    +-> worker n                             -+
+//!                a key always goes to the same worker
 //! ```
 //!
 //! The reader sorts some thousands of records at a time by partition. A node then finds in its caches what it needs
 //! for a batch.
 //!
 //! **Invariants**
-//! - At most one batch per lane is at work, and one waits: a slow cluster slows the reading, not the memory. No key is
-//!   twice in a batch.
+//! - At most one batch per worker is at work, and one waits: a slow cluster slows the reading, not the memory. No key
+//!   is twice in a batch.
 //! - Once the work is cancelled, records that are not at work yet are dropped; those at work end and are told. Nothing
 //!   is cut off half done, because of a put that is cut off nobody can say whether it was applied.
 
@@ -32,8 +32,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Record;
 use super::source::{FileOffset, Placed, Records, SourceError};
 
-/// The usual number of lanes. While one lane waits for the disks, the other lanes keep the nodes busy.
-const LANES: usize = 4;
+/// The usual number of workers. While one worker waits for the disks, the other workers keep the nodes busy.
+const WORKERS: usize = 4;
 
 /// Bytes of values after which a batch is full.
 const BATCH_BYTES_MAX: usize = 4 << 20;
@@ -87,9 +87,9 @@ where
     W: Fn(Vec<Record>) -> F + Clone + Send + 'static,
     F: Future<Output = Vec<T>> + Send + 'static,
 {
-    let lanes = at_a_time.clamp(1, LANES);
-    let (results, receiver) = mpsc::channel(lanes);
-    let start_lane = |_| {
+    let workers = at_a_time.clamp(1, WORKERS);
+    let (results, receiver) = mpsc::channel(workers);
+    let start_worker = |_| {
         let (queue, mut waiting) = mpsc::channel::<Batch>(1);
         let (stop, work, results) = (stop.clone(), work.clone(), results.clone());
         tokio::spawn(async move {
@@ -102,9 +102,9 @@ where
         });
         (queue, Batch::default())
     };
-    let mut lanes: Vec<_> = (0..lanes).map(start_lane).collect();
-    let batch_max = at_a_time / lanes.len();
-    // The next records are read while these are dealt out, or the lanes would run empty meanwhile.
+    let mut workers: Vec<_> = (0..workers).map(start_worker).collect();
+    let batch_max = at_a_time / workers.len();
+    // The next records are read while these are dealt out, or the workers would run empty meanwhile.
     let (hand_over, handed) = sync_channel(0);
     spawn_blocking(move || {
         let count_max = SORTED_BATCHES.min(batch_max) * batch_max;
@@ -112,22 +112,22 @@ where
         let _stopped = all.try_for_each(|sorted| hand_over.send(sorted).ok());
     });
     spawn_blocking(move || {
-        if let Err(error) = deal_out(handed, &mut lanes, batch_max) {
+        if let Err(error) = deal_out(handed, &mut workers, batch_max) {
             let _nobody_listens = results.blocking_send(Err(error));
         }
     });
     receiver
 }
 
-/// Deals out the records, until there are no more or a lane has stopped.
+/// Deals out the records, until there are no more or a worker has stopped.
 fn deal_out(
     all: Receiver<Result<impl Iterator<Item = (u64, Placed)>, SourceError>>,
-    lanes: &mut [(mpsc::Sender<Batch>, Batch)],
+    workers: &mut [(mpsc::Sender<Batch>, Batch)],
     batch_max: usize,
 ) -> Result<(), SourceError> {
     for sorted in all {
         for (key, Placed { end, record }) in sorted? {
-            let (queue, batch) = &mut lanes[usize::try_from(key % lanes.len() as u64).expect("a few lanes")];
+            let (queue, batch) = &mut workers[usize::try_from(key % workers.len() as u64).expect("a few workers")];
             let is_full =
                 batch.records.len() >= batch_max || batch.bytes >= BATCH_BYTES_MAX || batch.keys.contains(&key);
             if is_full && queue.blocking_send(std::mem::replace(batch, Batch::for_count(batch_max))).is_err() {
@@ -139,7 +139,7 @@ fn deal_out(
             batch.ends.push(end);
         }
     }
-    for (queue, batch) in lanes.iter_mut().filter(|(_, batch)| !batch.records.is_empty()) {
+    for (queue, batch) in workers.iter_mut().filter(|(_, batch)| !batch.records.is_empty()) {
         let _stopped = queue.blocking_send(std::mem::take(batch));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! A lane: one socket to a peer, as other tasks use it. They queue their requests here, and its [`pump`](super::pump)
+//! One socket to a peer, as other tasks use it. They queue their requests here, and its [`pump`](super::pump)
 //! sends them.
 
 use std::collections::VecDeque;
@@ -45,7 +45,7 @@ pub(super) enum Job {
     Expire(Tick),
 }
 
-pub(crate) struct Lane {
+pub(crate) struct Socket {
     queue: Mutex<Queue>,
     requests_max: usize,
     /// Limits the concurrent calls. Further callers wait until their deadlines.
@@ -79,7 +79,7 @@ fn wake(mut queue: MutexGuard<'_, Queue>) {
 }
 
 /// Gives the pump a job unless a call is answered.
-struct Unanswered<'a>(&'a Lane, Option<Job>);
+struct Unanswered<'a>(&'a Socket, Option<Job>);
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
@@ -87,7 +87,7 @@ impl Drop for Unanswered<'_> {
     }
 }
 
-impl Lane {
+impl Socket {
     pub(super) fn new(requests_max: usize) -> Self {
         let (queue, next_id, ended) = Default::default();
         let calls = Semaphore::new(IN_FLIGHT_MAX - MESSAGES_MAX);
@@ -161,7 +161,7 @@ impl Lane {
         wake(queue);
     }
 
-    /// Takes the jobs, and says whether the lane is closed. Nothing wakes the pump until it polls for requests.
+    /// Takes the jobs, and says whether the socket is closed. Nothing wakes the pump until it polls for requests.
     pub(super) fn take_jobs(&self) -> (Vec<Job>, bool) {
         let mut queue = self.queue.lock();
         queue.waker = None;
