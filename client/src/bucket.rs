@@ -342,14 +342,6 @@ impl Bucket {
         Ok(self.settings.level_of_commands(&info, &snapshot.regions) != Level::Linearizable)
     }
 
-    /// For gateways: asks a replica of `key` whether overlapping plain puts leave one value. They do once the upgrade
-    /// to 0.1.4 is finalised, which also brings receipts.
-    #[cfg(feature = "internal")]
-    #[doc(hidden)]
-    pub async fn has_plain_values(&self, key: &[u8]) -> Result<bool, Error> {
-        self.target(key).has_receipts(self.inner.budget(self.settings.deadline)).await
-    }
-
     /// Runs any command on a collection or a counter, see [`Written::result`]. The command is linearizable, unless it
     /// [can merge](Command::merges), and either a weaker level is named or the bucket's own is weak or local. Adding a
     /// number merges only in a bucket with `counts = "merge"`.
@@ -443,7 +435,7 @@ impl Bucket {
         Watch::new(self.clone(), Bytes::copy_from_slice(prefix.as_ref()), false)
     }
 
-    fn target(&self, key: impl AsRef<[u8]>) -> Target {
+    pub(crate) fn target(&self, key: impl AsRef<[u8]>) -> Target {
         self.target_of(copied(&key))
     }
 

@@ -1,6 +1,8 @@
 //! Key-value operations: reads, writes, compare-and-set, scans and watches.
 
 pub(crate) mod batch;
+#[cfg(feature = "internal")]
+mod call;
 pub(crate) mod change;
 pub(crate) mod context;
 pub(crate) mod fate;

@@ -68,6 +68,8 @@ struct Gateway {
     /// A client with the rights of the node itself, for questions about the cluster.
     client: Client,
     clients: Arc<Clients>,
+    /// Runs the Redis commands of `/v1/command`.
+    engine: Arc<crate::redis::Gateway>,
     pace: Arc<Pace>,
     deliveries: delivery::Deliveries,
     cluster: Cached<cluster::Cluster>,
@@ -100,11 +102,13 @@ struct Gateway {
 struct Api;
 
 /// Serves in the background until the node stops.
-pub(crate) fn serve(node: &LocalNode, clients: &Arc<Clients>, listeners: Vec<Bound>) {
+pub(crate) fn serve(node: &LocalNode, engine: Arc<crate::redis::Gateway>, listeners: Vec<Bound>) {
+    let clients = Arc::clone(&engine.clients_with_hidden);
     let gateway = Arc::new(Gateway {
         node: node.clone(),
         client: clients.of(&node.principal()),
-        clients: Arc::clone(clients),
+        clients,
+        engine,
         pace: Arc::default(),
         deliveries: delivery::Deliveries::new(node.id()),
         cluster: Cached::default(),

@@ -31,7 +31,6 @@ mod region_links;
 mod safety;
 mod session_token;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -95,20 +94,16 @@ impl Listeners {
         join_all(refusing).await;
     }
 
-    /// Serves in the background until the node stops.
+    /// Serves in the background until the node stops. A node without listeners still runs the commands of `quorate
+    /// call`.
     pub fn serve(self, node: &Running, harness: Harness) {
-        if self.redis.is_empty() && self.http.is_empty() {
-            return;
-        }
         let node = &node.local_node();
-        let clients = Arc::new(clients::Clients::new(node));
         for (door, all) in [("redis", &self.redis), ("http", &self.http)] {
             for Bound { address, level, .. } in all {
                 tracing::info!(door, %address, at = level.map(tracing::field::display), "gateway is listening");
             }
         }
-        redis::serve(node, &clients, self.redis, harness);
-        http::serve(node, &clients, self.http);
+        http::serve(node, redis::serve(node, self.redis, harness), self.http);
     }
 }
 

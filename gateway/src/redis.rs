@@ -13,8 +13,9 @@ mod engine;
 pub(crate) mod resp;
 mod server;
 
+pub(crate) use commands::call::{Call, command_of, edit_of, preview};
 pub use commands::call::{CallError, Said, call, is_collection_command};
-pub(crate) use commands::call::{call_as, command_of, edit_of, preview};
 pub use commands::data::streams::{stream_entry, stream_head};
+pub(crate) use engine::Gateway;
 pub use server::fuzz::run_any_commands;
 pub(crate) use server::serve;

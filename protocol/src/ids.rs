@@ -229,7 +229,7 @@ fn parse_op_id(text: &str) -> Option<OpId> {
 
 /// How often the client has sent an operation before, when an earlier sending may have taken effect: 0 for the first.
 ///
-/// The upper bits may hold [the operation's age](Self::aged). Nodes of earlier releases only compare the number with 0.
+/// The upper bits may hold [the operation's age](Self::aged).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Attempt(pub u32);

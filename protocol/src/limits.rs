@@ -93,6 +93,9 @@ pub const OPERATION_ENTRIES_MAX: usize = 10_000;
 /// Most entries that one command names.
 pub const COMMAND_ENTRIES_MAX: usize = 1_000;
 
+/// Most words of a Redis command outside the Redis port: a name, a key, options, and entries of two words.
+pub const COMMAND_WORDS_MAX: usize = 2 * COMMAND_ENTRIES_MAX + 8;
+
 /// Most commands of one operation. Each may look at the whole collection.
 pub const COMMANDS_MAX: usize = 64;
 

@@ -34,7 +34,7 @@ mod write_back;
 
 pub use admission::connections::{ConnectionSlot, Unread};
 pub use admission::login::open_tls;
-pub use local_node::{Auditor, GatewayConnection, LocalNode};
+pub use local_node::{Auditor, CommandRunner, GatewayConnection, LocalNode};
 pub use membership::join::{JoinError, joining};
 pub use metrics::redis::RedisMetrics;
 pub use net::http::{METRICS_MEDIA_TYPE, spawn_http};

@@ -32,7 +32,8 @@ use quorate_protocol::{BucketProperties, Level, ProtocolVersion};
 use quorate_ring::{NodeId, Region};
 use quorate_rpc::activity::SlowRequest;
 use quorate_rpc::kv::{
-    Act, KeyValueRequest, KeyValueResponse, LayoutRequest, Local, NotChanged, ReadRequest, TimeBounds, Topology,
+    Act, CommandRequest, KeyValueRequest, KeyValueResponse, LayoutRequest, Local, NotChanged, ReadRequest, TimeBounds,
+    Topology,
 };
 use quorate_rpc::login::{Login, LoginRefusal};
 use quorate_rpc::net::{Listener, Network, Stream};
@@ -64,6 +65,17 @@ enum Shown {
 /// A function that writes to the audit log: see [`LocalNode::auditor`].
 pub type Auditor = Box<dyn Fn(&str) -> BoxFuture<'static, ()> + Send + Sync>;
 
+/// A gateway that runs the Redis commands of the node's native clients.
+pub trait CommandRunner: Send + Sync {
+    /// Answers [`quorate_rpc::kv::KeyValue::command`], with the rights of `principal`.
+    fn run(
+        self: Arc<Self>,
+        principal: Principal,
+        slot: Arc<ConnectionSlot>,
+        request: CommandRequest,
+    ) -> BoxFuture<'static, Result<Bytes, Failure>>;
+}
+
 /// A connection to a gateway.
 pub struct GatewayConnection {
     /// The client's connection, encrypted if the node has certificates.
@@ -78,7 +90,7 @@ impl LocalNode {
     pub(crate) fn new(server: Arc<Server>) -> Self {
         let principal = if server.tls.is_some() { Principal::Node(server.node.me()) } else { Principal::Anybody };
         let asker = Arc::new(Asker { principal, from: None });
-        Self(KvService { server, is_operators: false, asker, version: ProtocolVersion::NEWEST }, Shown::All)
+        Self(KvService { server, is_operators: false, asker, version: ProtocolVersion::NEWEST, slot: None }, Shown::All)
     }
 
     /// Returns a handle to the same node that serves calls with the rights of `principal`.
@@ -292,6 +304,11 @@ impl LocalNode {
     /// Sets the inbox through which this node's gateway receives the messages of other gateways.
     pub fn set_inbox(&self, inbox: Weak<dyn GatewayInbox>) {
         *self.0.server.node.gateway.lock().unwrap_or_else(PoisonError::into_inner) = Some(inbox);
+    }
+
+    /// Sets the gateway that runs the Redis commands of native clients.
+    pub fn set_command_runner(&self, runner: Weak<dyn CommandRunner>) {
+        self.0.server.command_runner.get_or_init(|| runner);
     }
 
     /// The other members that are up.

@@ -73,6 +73,7 @@ pub(crate) struct Server {
     /// The open files that the node claimed at its start.
     pub(crate) shares: Shares,
     pub(crate) faults_enabled: bool,
+    pub(crate) command_runner: std::sync::OnceLock<std::sync::Weak<dyn crate::CommandRunner>>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) started: Instant,
     /// When the node started, in seconds since 1970.

@@ -354,6 +354,7 @@ pub(crate) fn open(
         faults: FaultTable::new(options.initial_faults),
         shares,
         faults_enabled: options.enable_faults,
+        command_runner: Default::default(),
         doors: options.doors,
         metrics,
         started: Instant::now(),

@@ -63,7 +63,7 @@ use quorate_rpc::hello::{
 };
 use quorate_rpc::kv::{
     Aborted, ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, ConfirmRequest, Edit, Expiry, KeyPart,
-    KeyReply, KeyValueRequest, KeyValueResponse, LayoutRequest, NewsRequest, NotAppliedWhy, NotChanged, OutcomeReply,
+    KeyReply, KeyValueRequest, KeyValueResponse, LayoutRequest, NotAppliedWhy, NotChanged, OutcomeReply,
     OutcomeRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, SettleRequest, Sibling,
     UnknownWhy, WriteContext, WriteReply, WriteRequest,
 };
@@ -395,9 +395,9 @@ fn client_messages(lines: &mut String) {
     line(lines, "scan reply", &KeyValueResponse::Scan(Ok(page)));
     let since = Some(watch::Position { run: 300, changes: 9 });
     let followed = Followed { bucket: BucketId(0), name: key(), is_key: false };
-    line(lines, "news", &KeyValueRequest::News { request: NewsRequest { followed, since, micros_left: 5 } });
+    line(lines, "news", &(followed, since));
     let news = News { position: watch::Position { run: 300, changes: 10 }, keys: vec![key()], is_all: true };
-    line(lines, "news reply", &KeyValueResponse::News(Ok(news)));
+    line(lines, "news reply", &news);
     line(lines, "topology", &KeyValueRequest::Topology {});
     line(lines, "status", &KeyValueRequest::Status {});
     line(lines, "compare", &KeyValueRequest::Compare {});

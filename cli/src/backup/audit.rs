@@ -21,7 +21,7 @@ impl Audit {
     /// Comes before each step that changes the cluster. Only the first call writes a line.
     pub(super) async fn begin(&self, client: &Client) {
         if self.client.set(client.clone()).is_ok() && !self.write(client, false).await {
-            note("warning: no node has taken the line for the audit log; nodes of earlier releases take none");
+            note("warning: no node has taken the line for the audit log");
         }
     }
 

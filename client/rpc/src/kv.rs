@@ -13,12 +13,14 @@ pub use quorate_protocol::api::message::*;
 use quorate_protocol::api::range::RangeEnd;
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::api::staleness::Staleness;
+use quorate_protocol::bounded::at_most;
 use quorate_protocol::client::watch::News;
 use quorate_protocol::client::watch::polls::Replicas;
+use quorate_protocol::limits::COMMAND_WORDS_MAX;
 use quorate_protocol::membership::layout::{Group, Layout, LayoutChange, Regions, View};
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{BucketId, BucketProperties, Level, ProtocolVersion};
+use quorate_protocol::{BucketId, BucketName, BucketProperties, Level, ProtocolVersion};
 use quorate_ring::{NodeId, PartitionId, Region, RingEpoch, RingSpec};
 use serde::{Deserialize, Serialize};
 
@@ -295,6 +297,20 @@ pub struct Diagnostics {
     pub log: Vec<String>,
 }
 
+/// A Redis command on one key.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct CommandRequest {
+    /// The key's bucket.
+    pub bucket: BucketName,
+    /// The level that the caller has named, if any.
+    pub level: Option<Level>,
+    /// The command's name, its key and its arguments. Without words, the node only says that it would run a command.
+    #[serde(deserialize_with = "at_most::<_, _, COMMAND_WORDS_MAX>")]
+    pub words: Vec<Bytes>,
+    /// Microseconds until the client stops waiting.
+    pub micros_left: u64,
+}
+
 /// A node in the caller's own process. It takes the calls of [`KeyValue`] without a connection.
 pub trait Local: std::fmt::Debug + Send + Sync {
     /// Returns the node's id.
@@ -340,8 +356,8 @@ pub trait KeyValue {
     async fn outcome(request: OutcomeRequest) -> Result<OutcomeReply, Failure>;
     /// Reads a page of keys in their order.
     async fn scan(request: ScanRequest) -> Result<ScanReply, Failure>;
-    /// Says which keys have changed, once some have.
-    async fn news(request: NewsRequest) -> Result<News<Bytes>, Failure>;
+    /// Holds the number of a call of protocol 20.
+    async fn retired_news();
     /// Returns the topology, which a client needs to route requests.
     async fn topology() -> Topology;
     /// The node's status.
@@ -392,8 +408,8 @@ pub trait KeyValue {
     async fn lag() -> BTreeMap<Region, u64>;
     /// Reads parts of a collection.
     async fn query(request: QueryRequest) -> Result<QueryReply, Failure>;
-    /// The next page of a change feed; none if the bucket has no feed.
-    async fn feed(request: FeedRequest) -> Result<Option<FeedReply>, Failure>;
+    /// Holds the number of a call of protocol 20.
+    async fn retired_feed();
     /// Reads one key like `read`, and also says how a read at `within:T` was answered.
     async fn read_bounded(request: ReadRequest) -> Result<(ReadReply, Option<Staleness>), Failure>;
     /// Scans keys like `scan`, with the end of the range.
@@ -402,7 +418,7 @@ pub trait KeyValue {
     async fn activity() -> Result<Activity, Failure>;
     /// Runs another call, given in encoded form, as part of a trace. The response is that of the inner call.
     async fn traced(parent: TraceParent, call: Bytes);
-    /// Returns the next page of a change feed like `feed`, and also says how far behind the consumer is.
+    /// Returns the next page of a change feed, and how far behind the consumer is. `None` if the bucket has no feed.
     async fn feed_dated(request: FeedRequest, freshness: Freshness) -> Result<Option<(FeedReply, Freshness)>, Failure>;
     /// Writes to the audit log that the caller restores `what`, or has done so.
     async fn audit_restore(what: String, is_done: bool);
@@ -416,11 +432,14 @@ pub trait KeyValue {
     /// Returns the node's settings and recent log lines. Only administrators may ask.
     async fn diagnostics() -> Result<Diagnostics, Failure>;
 
-    /// Says which keys have changed like `news`, and also where they live.
+    /// Says which keys have changed, once some have, and where they live.
     async fn follow(request: FollowRequest) -> Result<(News<Bytes>, Replicas), Failure>;
 
     /// Returns the cluster version, as far as the node knows it. Since version 22.
     async fn cluster_version() -> ProtocolVersion;
+
+    /// Has the node's gateway run a Redis command on one key. The gateway encodes the answer. Since version 22.
+    async fn command(request: CommandRequest) -> Result<Bytes, Failure>;
 }
 
 impl KeyValueRequest {

@@ -4,7 +4,6 @@
 //! - *Upon a query*: route, retry and hedge it as a read.
 //! - *Upon an answer that is cut*: ask the same node for the rest. It has pinned the version that it read.
 //! - *Upon dropping the pages*: release the pin. If that request is lost, the pin expires.
-//! - *Upon a node of protocol 18*: read the whole key, and answer here. Its cluster has no larger collections.
 
 use std::future::IntoFuture;
 use std::time::Duration;

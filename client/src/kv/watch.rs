@@ -215,8 +215,6 @@ enum Event {
     News(NodeId, Option<Heard>),
     /// The bucket does not exist, or the user may not read the watched keys.
     Fatal(Error),
-    /// The topology may have changed.
-    Topology,
     Read(Bytes, u32, Result<Read, Error>),
     /// The next key of a list, or its end.
     Found(Items<Read>, Option<Result<Read, Error>>),
@@ -317,17 +315,7 @@ impl RunningWatch {
     fn handle(&mut self, event: Event) -> Result<(), Error> {
         let Self { watch, machine, effects, work, outages, .. } = self;
         match event {
-            Event::News(node, Some((news, replicas))) => {
-                if replicas.is_none() && !machine.asks_all() {
-                    machine.ask_all(&watch.bucket.inner.members(), effects);
-                }
-                if !news.is_all && machine.asks_all() {
-                    // Nodes may have come or gone.
-                    let inner = Arc::clone(&watch.bucket.inner);
-                    work.push(async move { inner.refresh().map(|_| Event::Topology).await }.boxed());
-                }
-                machine.heard(node, news, replicas.as_ref(), effects);
-            }
+            Event::News(node, Some((news, replicas))) => machine.heard(node, news, &replicas, effects),
             Event::News(node, None) => {
                 if outages.must_read(watch, node) {
                     machine.list(effects);
@@ -335,7 +323,6 @@ impl RunningWatch {
                 machine.failed(node, effects);
             }
             Event::Fatal(error) => return Err(error),
-            Event::Topology => machine.ask_all(&watch.bucket.inner.members(), effects),
             Event::BeginList => machine.begin_list(effects),
             Event::Read(key, _, Ok(read)) => {
                 outages.succeeded(Some(key));

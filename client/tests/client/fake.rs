@@ -31,9 +31,9 @@ use quorate_ring::{Member, Partitions, RingEpoch, RingSpec};
 use quorate_rpc::hello::{self, HelloRefusal, HelloReply, Welcome};
 use quorate_rpc::kv::{
     ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, ConfirmRequest, Expiry, FollowRequest, KeyValue,
-    LayoutRequest, NewsRequest, NotAppliedWhy, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, QueryReply,
-    QueryRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, SettleRequest, UnknownWhy,
-    WriteContext, WriteReply, WriteRequest, Writes,
+    LayoutRequest, NotAppliedWhy, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, QueryReply, QueryRequest,
+    ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, SettleRequest, UnknownWhy, WriteContext,
+    WriteReply, WriteRequest, Writes,
 };
 use quorate_rpc::transport;
 use tarpc::context;
@@ -380,9 +380,7 @@ impl KeyValue for Server {
         Ok(None)
     }
 
-    async fn feed(self, _: tarpc::context::Context, _: FeedRequest) -> Result<Option<FeedReply>, Failure> {
-        Ok(None)
-    }
+    async fn retired_feed(self, _: context::Context) {}
 
     async fn scan_to(self, _: context::Context, _: ScanRequest, _: RangeEnd) -> Result<ScanReply, Failure> {
         Err(quorate_protocol::replica::Refusal::Malformed.into())
@@ -426,6 +424,10 @@ impl KeyValue for Server {
 
     async fn cluster_version(self, _: context::Context) -> quorate_protocol::ProtocolVersion {
         quorate_protocol::ProtocolVersion::V21
+    }
+
+    async fn command(self, _: context::Context, _: quorate_rpc::kv::CommandRequest) -> Result<Bytes, Failure> {
+        Err(Reason::Overloaded.into())
     }
 
     async fn diagnostics(self, _: context::Context) -> Result<quorate_rpc::kv::Diagnostics, Failure> {
@@ -576,9 +578,7 @@ impl KeyValue for Server {
         Err(Failure::refused(Reason::Overloaded))
     }
 
-    async fn news(self, _: tarpc::context::Context, _: NewsRequest) -> Result<News<Bytes>, Failure> {
-        Err(Failure::refused(Reason::Overloaded))
-    }
+    async fn retired_news(self, _: context::Context) {}
 
     async fn scrub(self, _: tarpc::context::Context) {}
 

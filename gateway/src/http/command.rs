@@ -1,5 +1,7 @@
 //! Collections over HTTP: Redis commands on hashes, sets, sorted sets, lists and counters, as JSON.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -7,7 +9,7 @@ use bytes::Bytes;
 use quorate_client::{Body, Bucket, Level, OpId, content_of_command};
 use quorate_protocol::bounded::at_most;
 use quorate_protocol::client::idempotency;
-use quorate_protocol::limits::{COMMAND_ENTRIES_MAX, STEPS_MAX, VALUE_BYTES_MAX};
+use quorate_protocol::limits::{COMMAND_WORDS_MAX, STEPS_MAX, VALUE_BYTES_MAX};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
@@ -16,15 +18,13 @@ use utoipa::ToSchema;
 use super::change::with_expiry;
 use super::json::one_of;
 use super::kv::ttl;
+use super::login::Caller;
 use super::problem::Problem;
 use super::request::{
     ApiRequest, Attempted, DEADLINE, Fenced, IDEMPOTENCY_KEY, InSession, LEVEL, MERGE, Named, SESSION, check_room,
 };
 use crate::idempotency::{IdempotencyKey, fitting, judged};
-use crate::redis::{CallError, Said, call_as, command_of};
-
-/// A name, a key, options, and entries of two words.
-const WORDS_MAX: usize = 2 * COMMAND_ENTRIES_MAX + 8;
+use crate::redis::{Call, CallError, Said, command_of};
 
 /// Most bytes of a request: its words may be base64.
 pub(super) const BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
@@ -32,7 +32,7 @@ pub(super) const BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 /// The words of a command.
 #[derive(Deserialize, ToSchema)]
 #[schema(example = json!(["HSET", "cart:7", "milk", 1]))]
-pub(super) struct Words(#[serde(deserialize_with = "at_most::<_, _, WORDS_MAX>")] Vec<Word>);
+pub(super) struct Words(#[serde(deserialize_with = "at_most::<_, _, COMMAND_WORDS_MAX>")] Vec<Word>);
 
 #[derive(Deserialize, ToSchema)]
 #[serde(untagged, remote = "Self")]
@@ -113,7 +113,11 @@ pub(super) async fn run(request: ApiRequest, body: axum::body::Body) -> Result<R
     let bucket = fitting(bucket, name);
     let (result, level) = match ttl(request.head.query("ttl")?)? {
         Some(ttl) => (Said::Number(with_expiry(&bucket, &words, ttl, name).await?), Level::Linearizable),
-        None => call_as(&bucket, words, name).await.map_err(|error| problem(error, name))?,
+        None => {
+            let Caller { gateway, client, principal, visit, .. } = &*request.caller;
+            let call = Call { client: client.clone(), bucket, principal, slot: Arc::clone(visit), name };
+            Box::pin(call.run(&gateway.engine, words)).await.map_err(|error| problem(error, name))?
+        }
     };
     let session = session.map(|token| [("quorate-session", token.to_string())]);
     Ok((session, [("quorate-level", level.to_string())], Json(Answered { result })).into_response())

@@ -33,14 +33,14 @@ use quorate_server::{LocalNode, Reservation};
 use tokio::time::Instant;
 
 use self::cache::Cache;
-pub(crate) use self::caller::{Caller, audited};
+pub(crate) use self::caller::{Caller, Direct, audited};
 pub(crate) use self::cell::changes::popped;
-pub(crate) use self::cell::trial::{newest, peek, run_remotely};
+pub(crate) use self::cell::trial::{newest, peek};
 pub(crate) use self::cell::{Cell, Edit, Step, trial};
 pub(crate) use self::coalescing::Blind;
 pub(crate) use self::locks::{Lock, Target};
 pub(crate) use self::queue::{CONFLICTS_MIN, JobKind, RETRY_TIMEOUT};
-pub(crate) use self::workspace::commit::{in_bulk, write_back};
+pub(crate) use self::workspace::commit::in_bulk;
 pub(crate) use self::workspace::{ADVICE, KEYS_MAX, Name, Workspace, read_version};
 use super::resp::{Error, integer};
 use crate::cached::Cached;
@@ -101,14 +101,14 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    pub(crate) fn new(node: &LocalNode, clients_with_hidden: &Arc<Clients>, harness: Harness) -> Self {
+    pub(crate) fn new(node: &LocalNode, harness: Harness) -> Self {
         let clients = Arc::new(Clients::new(&node.showing_newest()));
         Self {
             node: node.clone(),
             harness,
             client: clients.of(&node.principal()),
             clients,
-            clients_with_hidden: Arc::clone(clients_with_hidden),
+            clients_with_hidden: Arc::new(Clients::new(node)),
             pace: Arc::default(),
             queues: Default::default(),
             locks: Default::default(),

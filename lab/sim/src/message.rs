@@ -360,8 +360,7 @@ impl fmt::Display for Payload {
             Self::Response(_, answer) => f.write_str(&show_answer(answer)),
             Self::Watching(Watching::Ask(question, ask, _)) => write!(f, "news? {question} since {:?}", ask.since),
             Self::Watching(Watching::News(question, news, replicas)) => {
-                write!(f, "news {question}")?;
-                replicas.iter().try_for_each(|it| write!(f, " by {}", it.epoch))?;
+                write!(f, "news {question} by {}", replicas.epoch)?;
                 news.keys.iter().try_for_each(|key| write!(f, " {}", Key::named(key)))?;
                 if news.is_all { Ok(()) } else { f.write_str(" and perhaps others") }
             }

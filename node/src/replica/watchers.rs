@@ -8,7 +8,7 @@
 //! - *Upon a new watch*: answer at once if one of its keys has changed, or if its position is too old or from another
 //!   process. Otherwise answer at the next change.
 //! - *Upon becoming a replica*: note the position. A watch that comes because of the move begins there.
-//! - *Upon a new layout*: wake all watches, with no keys. The [service](crate::service::watch()) decides whose client
+//! - *Upon a new layout*: wake all watches, with no keys. The [service](crate::service::follow) decides whose client
 //!   must know.
 //! - *Upon lost data*, as in a recovery: no position is valid any more. Keys may have gone back without a change.
 //!

@@ -37,7 +37,7 @@ pub use self::draft::Draft;
 pub use self::query::query;
 pub use self::read::{Newest, copy, read, read_newest, read_observed, scan};
 pub use self::transaction::{Checked, check_commit, commit, settle};
-pub use self::watch::{follow, watch};
+pub use self::watch::follow;
 pub use self::write::{change, check_batch, forwarded, outcome, write, write_many};
 use crate::admission::large_requests;
 use crate::admission::large_requests::QueueEntry;

@@ -6,8 +6,7 @@
 //!
 //! **Rules**, upon a new layout.
 //! - *The bucket was cleared or removed*: answer that the list is incomplete.
-//! - *The keys have other replicas*: answer with them. A client that asks every member does not learn them, so it is
-//!   told that the list is incomplete if the members have changed. It then looks them up.
+//! - *The keys have other replicas*: answer with them.
 //! - *Rights have changed*: answer with no keys. The answer and the next poll are checked.
 //! - Otherwise keep waiting.
 
@@ -20,7 +19,7 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 use quorate_protocol::api::failure::Failure;
-use quorate_protocol::api::message::{FollowRequest, NewsRequest};
+use quorate_protocol::api::message::FollowRequest;
 use quorate_protocol::api::range::Followed;
 use quorate_protocol::client::watch::polls::{LAYOUTS_UNSEEN_MAX, Replicas, Since};
 use quorate_protocol::client::watch::{News, Position};
@@ -37,29 +36,14 @@ use crate::{Env, Node};
 /// The longest poll, whatever the client asks for: a day.
 const WAIT_MICROS_MAX: u64 = 24 * 60 * 60 * 1_000_000;
 
-/// Answers a client that asks every member, when some of its keys have changed, or with no keys shortly before the
+/// Answers when some of the client's keys have changed or have other replicas, or with no keys shortly before the
 /// deadline. The waiting request holds no permit.
-///
-/// # Errors
-/// The request is refused.
-pub async fn watch(node: &Node<impl Env>, request: NewsRequest) -> Result<News<Bytes>, Failure> {
-    let NewsRequest { followed, since, micros_left } = request;
-    let mut poll = Poll::begin(node, followed, micros_left, true)?;
-    poll.since = since.map(|since| poll.masked(since));
-    loop {
-        if let Some(news) = poll.next(false).await {
-            return Ok(news);
-        }
-    }
-}
-
-/// Like [`watch`], for a client that asks only the replicas of its keys.
 ///
 /// # Errors
 /// The request is refused.
 pub async fn follow(node: &Node<impl Env>, request: FollowRequest) -> Result<(News<Bytes>, Replicas), Failure> {
     let FollowRequest { followed, since, epoch, micros_left } = request;
-    let mut poll = Poll::begin(node, followed, micros_left, false)?;
+    let mut poll = Poll::begin(node, followed, micros_left)?;
     let Followed { bucket, name, is_key } = &poll.followed;
     let partition = match is_key {
         true => Some(node.locate(*bucket, name).partition()),
@@ -112,7 +96,6 @@ struct Poll<'a, E: Env> {
     /// The bucket as the client knows it. `followed` names the keyspace.
     bucket: BucketId,
     followed: Followed,
-    asks_all: bool,
     until: Tick,
     /// The last layout that the poll has looked at.
     layout: Arc<Layout>,
@@ -125,25 +108,20 @@ struct Poll<'a, E: Env> {
 
 /// Returns a hash of all that a client's positions depend on. It is mixed into the positions, so that they are invalid
 /// under a layout with another hash.
-fn mask(layout: &Layout, bucket: BucketId, asks_all: bool) -> u64 {
+fn mask(layout: &Layout, bucket: BucketId) -> u64 {
     let mut hasher = Xxh3Default::new();
     (layout.keyspace(bucket), layout.buckets().get(&bucket).map(|it| it.show_newest)).hash(&mut hasher);
-    if asks_all {
-        layout.members().iter().for_each(|(member, site)| (member, &site.address).hash(&mut hasher));
-        layout.former_members().len().hash(&mut hasher);
-    }
     hasher.finish()
 }
 
 impl<'a, E: Env> Poll<'a, E> {
-    fn begin(node: &'a Node<E>, followed: Followed, micros_left: u64, asks_all: bool) -> Result<Self, Failure> {
+    fn begin(node: &'a Node<E>, followed: Followed, micros_left: u64) -> Result<Self, Failure> {
         admit_weak(node)?;
         let position = node.storage.watchers.lock().begin();
         let (bucket, layout) = (followed.bucket, node.layout());
         let followed = Followed { bucket: keyspace(node, bucket)?, ..followed };
-        let (until, mask) =
-            (node.now().after(micros_left.min(WAIT_MICROS_MAX) * 9 / 10), mask(&layout, bucket, asks_all));
-        Ok(Self { node, bucket, followed, asks_all, until, layout, position, mask, since: None })
+        let (until, mask) = (node.now().after(micros_left.min(WAIT_MICROS_MAX) * 9 / 10), mask(&layout, bucket));
+        Ok(Self { node, bucket, followed, until, layout, position, mask, since: None })
     }
 
     /// Converts a client's position into one of the table, or the other way.
@@ -158,7 +136,7 @@ impl<'a, E: Env> Poll<'a, E> {
         let is_empty = news.is_all && news.keys.is_empty();
         if is_empty && !at_once && self.node.now() < self.until {
             let before = std::mem::replace(&mut self.layout, self.node.layout());
-            let mask = mask(&self.layout, self.bucket, self.asks_all);
+            let mask = mask(&self.layout, self.bucket);
             if mask == self.mask && before.access() == self.layout.access() {
                 self.since = Some(news.position);
                 return None;

@@ -15,7 +15,6 @@ use crate::api::range::{Followed, Range};
 use crate::api::staleness::Staleness;
 use crate::bounded::{at_most, at_most_while};
 use crate::client::op_ids::CONFIRMATIONS_MAX;
-use crate::client::watch::Position;
 use crate::client::watch::polls::Since;
 use crate::limits::{ANSWER_BYTES_MAX, CONTEXT_LEN_MAX, STEPS_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_WORDS_MAX};
 use crate::membership::layout::LayoutRefusal;
@@ -384,18 +383,7 @@ pub struct ScannedValue {
     pub token: Option<Token>,
 }
 
-/// Asks a node which of the followed keys have changed at its own replica.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct NewsRequest {
-    /// The keys that the client watches.
-    pub followed: Followed,
-    /// The position after which changes are wanted; absent to get the current position.
-    pub since: Option<Position>,
-    /// Microseconds until the client stops waiting. If nothing changes, the node answers a little earlier.
-    pub micros_left: u64,
-}
-
-/// Like [`NewsRequest`], from a client that asks only the replicas of its keys. The node also answers when the keys get
+/// Asks a node which of the followed keys have changed at its own replica. The node also answers when the keys get
 /// other replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FollowRequest {

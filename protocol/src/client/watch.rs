@@ -103,20 +103,8 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
         Self { polls, known, reads: BTreeMap::new(), list: None, is_list_due: false, has_begun_list: false }
     }
 
-    /// See [`Polls::asks_all`].
-    pub fn asks_all(&self) -> bool {
-        self.polls.asks_all()
-    }
-
-    /// See [`Polls::ask_all`].
-    pub fn ask_all(&mut self, members: &BTreeSet<NodeId>, out: &mut Out<K>) {
-        let mut asks = Vec::new();
-        self.polls.ask_all(members, &mut asks);
-        out.extend(asks.into_iter().map(WatchEffect::Ask));
-    }
-
     /// Handles a node's answer about which keys have changed.
-    pub fn heard(&mut self, node: NodeId, news: News<K>, replicas: Option<&Replicas>, out: &mut Out<K>) {
+    pub fn heard(&mut self, node: NodeId, news: News<K>, replicas: &Replicas, out: &mut Out<K>) {
         let mut asks = Vec::new();
         let has_missed = self.polls.heard(node, &news, replicas, &mut asks);
         news.keys.into_iter().for_each(|key| self.read(key, out));
@@ -225,10 +213,15 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_ring::RingEpoch;
+
     use super::*;
 
     const N1: NodeId = NodeId(1);
     const N2: NodeId = NodeId(2);
+
+    /// What a node says whose layout is no newer than the client's.
+    const SAME: Replicas = Replicas { epoch: RingEpoch(0), nodes: Vec::new(), same_until: RingEpoch(0) };
 
     fn news(changes: u64, keys: &[&'static str], is_all: bool) -> News<&'static str> {
         News { position: Position { run: 1, changes }, keys: keys.to_vec(), is_all }
@@ -254,7 +247,7 @@ mod tests {
     /// Begins a watch of a session, and returns the effects of the first answer of its only node.
     fn begun(seen: &[(&'static str, bool)]) -> (Watch<&'static str, u32>, Out<&'static str>) {
         let mut watch = Watch::begin(seen.iter().copied(), &[N1].into(), Options::default(), &mut Vec::new());
-        let ((), asked) = effects(|out| watch.heard(N1, news(0, &[], false), None, out));
+        let ((), asked) = effects(|out| watch.heard(N1, news(0, &[], false), &SAME, out));
         (watch, asked)
     }
 
@@ -270,9 +263,9 @@ mod tests {
     #[test]
     fn the_first_list_waits_for_the_first_answers_of_all_nodes() {
         let mut watch = Watch::<_, u32>::begin([], &[N1, N2].into(), Options::default(), &mut Vec::new());
-        let ((), first) = effects(|out| watch.heard(N1, news(0, &[], false), None, out));
+        let ((), first) = effects(|out| watch.heard(N1, news(0, &[], false), &SAME, out));
         assert!(matches!(first[..], [WatchEffect::PauseBeforeList { is_first: true }, WatchEffect::Ask(_)]));
-        assert_eq!(effects(|out| watch.heard(N2, news(0, &[], false), None, out)).1[0], WatchEffect::List);
+        assert_eq!(effects(|out| watch.heard(N2, news(0, &[], false), &SAME, out)).1[0], WatchEffect::List);
         assert_eq!(effects(|out| (listed(&mut watch, &[], out), watch.begin_list(out))).1, [], "one list is enough");
         assert!(watch.is_up_to_date());
     }
@@ -291,22 +284,21 @@ mod tests {
     #[test]
     fn a_key_that_has_changed_is_read_and_again_if_it_has_changed_meanwhile() {
         let mut watch = following();
-        let ((), asked) = effects(|out| watch.heard(N1, news(2, &["a", "a"], true), None, out));
+        let ((), asked) = effects(|out| watch.heard(N1, news(2, &["a", "a"], true), &SAME, out));
         assert!(matches!(asked[..], [WatchEffect::Read("a"), WatchEffect::Ask(_)]), "one read at a time");
         assert_eq!(effects(|out| watch.has_read("a", 2, true, out)).1, [WatchEffect::Read("a")]);
         assert_eq!(effects(|out| watch.has_read("a", 2, true, out)).1, []);
     }
 
-    /// A restarted node does not know which keys have changed meanwhile; nor does a new member.
+    /// A restarted node does not know which keys have changed meanwhile.
     #[test]
     fn all_keys_are_listed_once_somebody_does_not_know_all_changes() {
         let mut watch = following();
         let pause = WatchEffect::PauseBeforeList { is_first: false };
-        assert_eq!(effects(|out| watch.ask_all(&[N1, N2].into(), out)).1.len(), 1);
-        assert_eq!(effects(|out| watch.heard(N2, news(0, &[], false), None, out)).1[0], pause);
+        assert_eq!(effects(|out| watch.heard(N1, news(0, &[], false), &SAME, out)).1[0], pause);
         assert_eq!(effects(|out| watch.begin_list(out)).1, [WatchEffect::List]);
         // Another incomplete answer arrives while the listing is under way: the listing may have begun too early.
-        assert_eq!(effects(|out| watch.heard(N1, news(0, &["b"], false), None, out)).1.len(), 2);
+        assert_eq!(effects(|out| watch.heard(N1, news(0, &["b"], false), &SAME, out)).1.len(), 2);
         assert_eq!(effects(|out| watch.has_read("b", 5, true, out)).1, []);
         let (new, again) = effects(|out| listed(&mut watch, &[("b", 4), ("c", 1)], out));
         assert_eq!(new, ["c"]);

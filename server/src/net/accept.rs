@@ -345,6 +345,12 @@ async fn serve_caller(
         return serve_calls(framed_for_client(stream, Arc::clone(slot)), slot, ADMIN_IN_FLIGHT_MAX, begin).await;
     }
     let transport = framed_for_client(stream, Arc::clone(slot));
-    let service = KvService { server: Arc::clone(server), is_operators: class == Class::Operator, asker, version };
+    let service = KvService {
+        server: Arc::clone(server),
+        is_operators: class == Class::Operator,
+        asker,
+        version,
+        slot: Some(Arc::clone(slot)),
+    };
     serve_calls(transport, slot, kv::IN_FLIGHT_MAX, |request| service.begin(request.message)).await;
 }

@@ -14,12 +14,11 @@ type Answer = Result<Response, ServerError>;
 
 fn need(request: &Call) -> Need<'_> {
     match request {
-        Call::Feed { request } | Call::FeedDated { request, .. } => Need::read(request.bucket, &request.prefix),
+        Call::FeedDated { request, .. } => Need::read(request.bucket, &request.prefix),
         Call::Read { request } | Call::ReadBounded { request } => Need::read(request.bucket, &request.key),
         Call::Query { request } => Need::query(request),
         Call::Scan { request } | Call::ScanTo { request, .. } => Need::read(request.bucket, &request.range.prefix),
         Call::Copy { bucket, key } => Need::read(*bucket, key),
-        Call::News { request } => Need::follow(&request.followed),
         Call::Follow { request } => Need::follow(&request.followed),
         Call::Write { request } => Need::write(request),
         Call::Change { request } => Need::change(request),
@@ -31,14 +30,15 @@ fn need(request: &Call) -> Need<'_> {
         Call::Confirm { request } => Need::Client(request.client),
         Call::Compare {} | Call::Scrub {} => Need::Node(NodeCall::Heal),
         Call::Usage {} | Call::Audit {} | Call::Diagnostics {} => Need::Node(NodeCall::Users),
-        // The handlers of these three calls make further checks themselves.
-        Call::WriteMany { .. } => Need::Node(NodeCall::Connect),
+        // The handlers of these four calls make further checks themselves.
+        Call::WriteMany { .. } | Call::Command { .. } => Need::Node(NodeCall::Connect),
         Call::Layout {} | Call::ChangeLayout { .. } => Need::Node(NodeCall::Layout),
         Call::Activity {} | Call::Traced { .. } | Call::ClusterVersion {} => Need::Node(NodeCall::Status),
         Call::MoveProgress {} | Call::Regions {} | Call::Lag {} | Call::View {} | Call::Links {} => {
             Need::Node(NodeCall::Status)
         }
         Call::Topology {} | Call::Tick {} | Call::Doors {} | Call::Versions {} => Need::Node(NodeCall::Status),
+        Call::RetiredNews {} | Call::RetiredFeed {} => Need::Node(NodeCall::Connect),
         Call::Status {} | Call::Metrics {} | Call::Partitions {} | Call::Time {} => Need::Node(NodeCall::Status),
     }
 }
@@ -60,7 +60,6 @@ impl KvService {
             Err(reason) => return refusal(&request, self.refused(reason).await),
         };
         let followed = match &request {
-            Call::News { request } => Some(request.followed.clone()),
             Call::Follow { request } => Some(request.followed.clone()),
             _ => None,
         };
@@ -70,9 +69,7 @@ impl KvService {
             (_, Response::Scan(Ok(page)) | Response::ScanTo(Ok(page))) => {
                 Leaving::Read(answer.bytes(), page.keys.len())
             }
-            (_, Response::Feed(Ok(Some(page))) | Response::FeedDated(Ok(Some((page, _))))) => {
-                Leaving::Read(answer.bytes(), page.events.len())
-            }
+            (_, Response::FeedDated(Ok(Some((page, _))))) => Leaving::Read(answer.bytes(), page.events.len()),
             (
                 _,
                 Response::Read(Ok(_)) | Response::ReadBounded(Ok(_)) | Response::Query(Ok(_)) | Response::Copy(Ok(_)),
@@ -118,12 +115,10 @@ fn withheld(answer: Response) -> fn(Failure) -> Response {
     match answer {
         Response::Scan(_page) => |failure| Response::Scan(Err(failure)),
         Response::ScanTo(_) => |failure| Response::ScanTo(Err(failure)),
-        Response::Feed(_) => |failure| Response::Feed(Err(failure)),
         Response::FeedDated(_) => |failure| Response::FeedDated(Err(failure)),
         Response::ReadBounded(_) => |failure| Response::ReadBounded(Err(failure)),
         Response::Query(_) => |failure| Response::Query(Err(failure)),
         Response::Copy(_) => |failure| Response::Copy(Err(failure)),
-        Response::News(_) => |failure| Response::News(Err(failure)),
         Response::Follow(_) => |failure| Response::Follow(Err(failure)),
         _ => |failure| Response::Read(Err(failure)),
     }
@@ -140,16 +135,15 @@ fn refusal(request: &Call, reason: Reason) -> Answer {
         Call::Outcome { .. } => Response::Outcome(Err(failure)),
         Call::Commit { request } => Response::Commit(Err(failure.of(request.attempt))),
         Call::Settle { .. } => Response::Settle(Err(failure)),
-        Call::Feed { .. } => Response::Feed(Err(failure)),
         Call::FeedDated { .. } => Response::FeedDated(Err(failure)),
         Call::ReadBounded { .. } => Response::ReadBounded(Err(failure)),
         Call::Query { .. } => Response::Query(Err(failure)),
         Call::Scan { .. } => Response::Scan(Err(failure)),
         Call::ScanTo { .. } => Response::ScanTo(Err(failure)),
         Call::Activity {} => Response::Activity(Err(failure)),
-        Call::News { .. } => Response::News(Err(failure)),
         Call::Follow { .. } => Response::Follow(Err(failure)),
         Call::Copy { .. } => Response::Copy(Err(failure)),
+        Call::Command { .. } => Response::Command(Err(failure)),
         Call::Usage {} => Response::Usage(Err(failure)),
         Call::Audit {} => Response::Audit(Err(failure)),
         Call::Diagnostics {} => Response::Diagnostics(Err(failure)),

@@ -32,8 +32,8 @@ use quorate_protocol::{BucketId, ProtocolVersion};
 use quorate_ring::NodeId;
 use quorate_rpc::activity::Activity;
 use quorate_rpc::kv::{
-    Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, Diagnostics, Doors, FollowRequest,
-    KeyValue, KeyValueRequest, KeyValueResponse, LayoutReply, LayoutRequest, LinkReport, MoveProgress, NewsRequest,
+    Act, ChangeReply, ChangeRequest, CommandRequest, CommitReply, CommitRequest, ConfirmRequest, Diagnostics, Doors,
+    FollowRequest, KeyValue, KeyValueRequest, KeyValueResponse, LayoutReply, LayoutRequest, LinkReport, MoveProgress,
     NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, QueryReply, QueryRequest, ReadReply, ReadRequest,
     ScanReply, ScanRequest, SettleRequest, Sibling, Status, TimeBounds, Topology, WriteReply, WriteRequest, Writes,
 };
@@ -63,6 +63,8 @@ pub(crate) struct KvService {
     pub(crate) asker: Arc<Asker>,
     /// No answer may hold anything of a later version.
     pub(crate) version: ProtocolVersion,
+    /// The slot of the connection. A gateway in this process has none.
+    pub(crate) slot: Option<Arc<crate::ConnectionSlot>>,
 }
 
 impl KvService {
@@ -152,9 +154,7 @@ impl KeyValue for KvService {
         Box::pin(service::read(self.serving()?, request)).await.map(bounded)
     }
 
-    async fn feed(self, context: Context, request: FeedRequest) -> Result<Option<FeedReply>, Failure> {
-        Ok(self.feed_dated(context, request, Freshness::default()).await?.map(|(page, _)| page))
-    }
+    async fn retired_feed(self, _: Context) {}
 
     async fn feed_dated(
         self,
@@ -236,9 +236,7 @@ impl KeyValue for KvService {
         self.server.auditor(&self.asker, what)(if is_done { Stage::Done } else { Stage::Begun }).await;
     }
 
-    async fn news(self, _: Context, request: NewsRequest) -> Result<News<Bytes>, Failure> {
-        Box::pin(until_stopped(&self.server, service::watch(self.serving()?, request))).await
-    }
+    async fn retired_news(self, _: Context) {}
 
     async fn follow(self, _: Context, request: FollowRequest) -> Result<(News<Bytes>, Replicas), Failure> {
         Box::pin(until_stopped(&self.server, service::follow(self.serving()?, request))).await
@@ -258,6 +256,17 @@ impl KeyValue for KvService {
 
     async fn cluster_version(self, _: Context) -> ProtocolVersion {
         self.server.node.layout().version()
+    }
+
+    async fn command(self, _: Context, request: CommandRequest) -> Result<Bytes, Failure> {
+        self.serving()?;
+        // A node takes calls a moment before its gateway is there.
+        let runner = self.server.command_runner.get().and_then(std::sync::Weak::upgrade);
+        let (runner, slot) = runner.zip(self.slot).ok_or(Reason::Overloaded)?;
+        if request.words.is_empty() {
+            return Ok(Bytes::new());
+        }
+        runner.run(self.asker.principal.clone(), slot, request).await
     }
 
     async fn topology(self, _: Context) -> Topology {

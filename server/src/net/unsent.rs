@@ -84,14 +84,14 @@ impl Weighed for KeyValueResponse {
             Self::FeedDated(page) => {
                 page.iter().flatten().flat_map(|(page, _)| &page.events).map(|(_, it)| it.bytes()).sum()
             }
-            Self::Feed(page) => page.iter().flatten().flat_map(|page| &page.events).map(|(_, it)| it.bytes()).sum(),
             Self::Activity(answer) => answer.as_ref().map_or(0, |it| it.bytes()),
             Self::Scan(Ok(page)) | Self::ScanTo(Ok(page)) => page.keys.iter().map(ScannedKey::bytes).sum(),
             Self::Commit(Ok(reply)) => reply.bytes(),
             Self::Snapshot(answer) => answer.as_ref().map_or(0, |reply| reply.bytes()),
             Self::Metrics(text) => text.len(),
+            Self::Command(answer) => answer.as_ref().map_or(0, Bytes::len),
             Self::Diagnostics(answer) => answer.iter().flat_map(|it| &it.log).map(String::len).sum(),
-            Self::News(Ok(news)) | Self::Follow(Ok((news, _))) => news.keys.iter().map(Bytes::len).sum(),
+            Self::Follow(Ok((news, _))) => news.keys.iter().map(Bytes::len).sum(),
             Self::Copy(Ok(siblings)) => siblings.iter().map(|sibling| sibling.value.len()).sum(),
             Self::Audit(Ok(acts)) => acts.iter().map(|act| SMALL_BYTES + act.what.len()).sum(),
             Self::Read(Err(_))
@@ -102,7 +102,8 @@ impl Weighed for KeyValueResponse {
             | Self::Doors(_)
             | Self::Versions(_)
             | Self::ClusterVersion(_)
-            | Self::News(Err(_))
+            | Self::RetiredNews(())
+            | Self::RetiredFeed(())
             | Self::Follow(Err(_))
             | Self::Scan(Err(_))
             | Self::ScanTo(Err(_))
@@ -134,7 +135,6 @@ impl Weighed for KeyValueResponse {
             Self::Read(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Query(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::FeedDated(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
-            Self::Feed(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::ReadBounded(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Activity(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Scan(answer) | Self::ScanTo(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
@@ -143,7 +143,6 @@ impl Weighed for KeyValueResponse {
             Self::Diagnostics(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::View(view) => *view = None,
             Self::Partitions(partitions) => partitions.clear(),
-            Self::News(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Follow(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Write(answer) => WriteReply::shed(answer),
             Self::Change(answer) => ChangeReply::shed(answer),
@@ -171,6 +170,9 @@ impl Weighed for KeyValueResponse {
             | Self::Traced(())
             | Self::AuditRestore(())
             | Self::ClusterVersion(_)
+            | Self::Command(_)
+            | Self::RetiredNews(())
+            | Self::RetiredFeed(())
             | Self::Scrub(()) => {}
         }
     }

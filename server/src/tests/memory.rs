@@ -175,6 +175,7 @@ async fn a_write_takes_its_share_as_long_as_it_is_worked_on_and_no_longer() {
         is_operators: false,
         asker,
         version: quorate_protocol::ProtocolVersion::NEWEST,
+        slot: None,
     };
     // The disk may be so fast that nothing waits.
     for _ in 0..100 {

@@ -10,7 +10,7 @@ use quorate_protocol::membership::layout::{FeedChange, Layout, LayoutChange};
 use quorate_protocol::{BootId, BucketId, Context, Level};
 use quorate_ring::{NodeId, PartitionId, RingEpoch};
 
-use super::{KeyValueRequest, KeyValueResponse, bucket, dot, failure, key, line, read};
+use super::{KeyValueRequest, bucket, dot, failure, key, line, read};
 
 pub(super) fn messages(lines: &mut String, layout: &Layout) {
     let change = LayoutChange::Feed(FeedChange { bucket: bucket().name, keep_ms: 3_000, nonce: 7 });
@@ -25,11 +25,11 @@ pub(super) fn messages(lines: &mut String, layout: &Layout) {
     let (progress, from_now, keys_max) = (Progress { feed: 6, partitions: partitions.clone(), directories }, true, 8);
     let request =
         FeedRequest { bucket: keyspace, prefix: key(), progress: progress.clone(), from_now, keys_max, micros_left: 9 };
-    line(lines, "feed", &KeyValueRequest::Feed { request });
+    line(lines, "feed", &request);
     let events =
         vec![(partition, FeedItem::Reset), (partition, FeedItem::Listed), (partition, FeedItem::TooLarge(key()))];
     let stall = Some(Stall { coordinator: NodeId(4), partition, key: Some(key()), failure: failure() });
-    line(lines, "page", &KeyValueResponse::Feed(Ok(Some(FeedReply { events, progress, is_up_to_date: true, stall }))));
+    line(lines, "page", &FeedReply { events, progress, is_up_to_date: true, stall });
     let request = ChangesRequest { keyspace, feed: 6, prefix: key(), from_now, keys_max, partitions };
     line(lines, "changes", &TaskRequest::Changes(Box::new(request)));
     let keys = vec![ChangedKey { key: key(), seen: Context::from_iter([dot()]), bytes: 9, position: Some(at) }];

@@ -6,7 +6,7 @@ use quorate_protocol::paxos::Expect;
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::transaction::receipt::{self, Answer, Stored};
 use quorate_protocol::{ProtocolVersion, SealedContext};
-use quorate_rpc::kv::KeyValueResponse;
+use quorate_rpc::kv::{CommandRequest, KeyValueResponse};
 
 use super::{KeyValueRequest, compare, dot, key, line, token};
 
@@ -15,6 +15,10 @@ fn the_bytes_of_receipts_are_frozen() {
     let lines = &mut String::new();
     line(lines, "cluster version", &KeyValueRequest::ClusterVersion {});
     line(lines, "cluster version answered", &KeyValueResponse::ClusterVersion(ProtocolVersion::V22));
+    let command =
+        CommandRequest { bucket: "b".parse().expect("a name"), level: None, words: vec![key()], micros_left: 9 };
+    line(lines, "command", &KeyValueRequest::Command { request: command });
+    line(lines, "command answered", &KeyValueResponse::Command(Ok(key())));
     let (owner, content) = (idempotency::owner(b"order 17", None), idempotency::content(["a", "b"]));
     let op = idempotency::of_receipt(owner, &content, 300);
     line(lines, "id", &op);

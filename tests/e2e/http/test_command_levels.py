@@ -33,3 +33,12 @@ def test_a_change_at_all_fails_without_the_third_replica(cluster):
             assert command(cluster, query, *words).json()["outcome"] == "unknown", words
         with pytest.raises(subprocess.CalledProcessError):
             cluster.cli("call", "SET", "levels:a", "new", "--level", "all", "--via", "n1")
+
+
+def test_a_command_runs_in_a_bucket_that_is_no_database_of_the_redis_port(cluster):
+    cluster.create_bucket("aside")
+    fields = [word for n in range(300) for word in (f"f{n}", n)]
+    assert command(cluster, "bucket=aside", "HSET", "aside:h", *fields).json() == {"result": 300}
+    assert cluster.cli("call", "HINCRBYFLOAT", "aside:h", "f7", "0.5", "--bucket", "aside").strip() == "7.5"
+    assert len(command(cluster, "bucket=aside", "HRANDFIELD", "aside:h", 100).json()["result"]) == 100
+    assert command(cluster, "", "EXISTS", "aside:h").json() == {"result": 0}

@@ -56,6 +56,9 @@ ELSEWHERE = {
     "the transaction ran out of time": CONTENDED,
     "the transaction has ended": CONTENDED,
     "needs an upgraded cluster": "client/src/error/tests.rs::a_request_of_a_later_version_names_the_upgrade",
+    "needs a node of 0.1.4 or later": (
+        "tests/e2e/operations/test_upgrade.py::test_quorum_is_a_map_once_the_upgrade_is_finalised"
+    ),
     "this operation takes no": f"{CLIENT_API}/options.rs::an_option_that_cannot_be_applied_is_refused",
     "the value and its type do not fit as JSON": f"{CLIENT_API}/typed.rs::a_value_that_is_no_json_is_not_written",
     "there is no such bucket": f"{ADMIN}::a_created_bucket_works_at_once_and_only_named_settings_must_match",

@@ -201,10 +201,12 @@ def test_quorum_is_a_map_once_the_upgrade_is_finalised(tmp_path):
     with Nodes(tmp_path, tls=False, binary=OLD) as nodes:
         for key, level in zip(keys, itertools.cycle(["all", "linearizable"])):
             ask(1, "PUT", key, f"{key} old", level)
+        assert "needs a node of 0.1.4 or later" in nodes.run("call", "INCR", "count", code=2)
         for node in 1, 2, 3:
             nodes.stop(node)
             nodes.start(node)
             nodes.until_ready()
+            assert nodes.run("call", "INCR", "count") == f"{node}\n"
         nodes.run("upgrade", "finalize")
         # Replicas that have just started cannot vouch for the earlier attempts of a write.
         eventually(has_retry_replaced)

@@ -1,11 +1,13 @@
 """The same commands go to a real Redis and to Quorate, and the answers are compared. SEED chooses the random ones."""
 
+import base64
 import itertools
 import os
 import platform
 import random
 
 import pytest
+import requests
 
 from conftest import eventually
 from resp import PATIENCE, Connection, encode
@@ -263,3 +265,31 @@ def test_large_collections_answer_as_in_redis(cluster, real_redis, commands, lev
     print(f"SEED={SEED}")
     steps = [Step(text) for text in commands(random.Random(f"{SEED} {level}"))]
     compare(real_redis, cluster.port(), steps, protocol, is_pipelined=False, level=level)
+
+
+def flat(value):
+    """An answer of either protocol as a flat list. JSON has a field and its value as a list of two."""
+    if isinstance(value, list):
+        return [leaf for item in value for leaf in flat(item)]
+    return [base64.b64decode(value["base64"]).decode("latin-1") if isinstance(value, dict) else value]
+
+
+@pytest.mark.parametrize("commands", [random_commands, random_collections, random_large_collections])
+def test_http_answers_commands_on_one_key_as_redis_does(cluster, real_redis, commands):
+    print(f"SEED={SEED}")
+    theirs, port, http, compared = Connection(real_redis), Connection(cluster.port()), requests.Session(), 0
+    for connection in theirs, port:
+        connection("DEL", *"abcdhszlty")
+    for step in map(Step, commands(random.Random(f"{SEED} http"))):
+        if step.words[0] in (b"MULTI", b"EXEC", b"WATCH"):
+            continue
+        expected, words = theirs(*step.words), [{"base64": base64.b64encode(it).decode()} for it in step.words]
+        answer = http.post(f"{cluster.url()}/v1/command", json=words, timeout=PATIENCE).json()
+        if "only commands on one key" in answer.get("detail", ""):
+            port(*step.words)
+            continue
+        expected, found = flat(expected), flat(answer["result"] if "result" in answer else "-" + answer["detail"])
+        order = sorted if step.words[0] in (*UNORDERED, b"HGETALL") else list
+        assert order(found) == order(expected), step.text[:200]
+        compared += 1
+    assert compared > 500

@@ -58,11 +58,7 @@ impl Changes {
                 }
                 continue;
             };
-            let has_missed = polls.heard(node, &news, replicas.as_ref(), asks);
-            if replicas.is_none() && (has_missed || !polls.asks_all()) {
-                watch.bucket.inner.refresh().await;
-                polls.ask_all(&watch.bucket.inner.members(), asks);
-            }
+            let has_missed = polls.heard(node, &news, &replicas, asks);
             if has_missed || !news.keys.is_empty() {
                 return Ok((!has_missed).then_some(news.keys));
             }

@@ -8,7 +8,7 @@ use quorate_protocol::api::range::Followed;
 use quorate_protocol::client::watch::News;
 use quorate_protocol::client::watch::polls::{Ask, Replicas};
 use quorate_ring::NodeId;
-use quorate_rpc::kv::{FollowRequest, NewsRequest};
+use quorate_rpc::kv::FollowRequest;
 use tokio::time::sleep;
 
 use super::{RETRY_PAUSE, Watch};
@@ -21,8 +21,8 @@ use crate::operation::operation;
 /// How long a node may hold a long poll.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_mins(5);
 
-/// A node's answer. It names no replicas if the node was asked as one of all members.
-pub(super) type Heard = (News<Bytes>, Option<Replicas>);
+/// A node's answer.
+pub(super) type Heard = (News<Bytes>, Replicas);
 
 /// The nodes that the client's topology has as replicas of the watched keys. The first answer corrects them.
 pub(super) fn first_nodes(watch: &Watch) -> BTreeSet<NodeId> {
@@ -55,17 +55,10 @@ pub(super) async fn long_poll(watch: Watch, Ask { node, since, epoch, waits }: A
         let followed = Followed { bucket: info.id, name: watch.name.clone(), is_key: watch.is_key };
         let (context, micros_left) =
             (call_context(LONG_POLL_TIMEOUT), if waits { micros(LONG_POLL_TIMEOUT) } else { 0 });
-        let call = async {
-            if let Some(epoch) = epoch {
-                let heard = channel.calls.follow(context, FollowRequest { followed, since, epoch, micros_left }).await;
-                return Some(heard.ok()?.map(|(news, replicas)| (news, Some(replicas))));
-            }
-            let request = NewsRequest { followed, since: since.position(), micros_left };
-            Some(channel.calls.news(context, request).await.ok()?.map(|news| (news, None)))
-        };
+        let call = channel.calls.follow(context, FollowRequest { followed, since, epoch, micros_left });
         tokio::select! {
             biased;
-            heard = call => heard,
+            heard = call => heard.ok(),
             () = link.until_silent(&channel) => None,
         }
     };

@@ -1,26 +1,40 @@
-//! Direct calls: a single-key Redis command without a connection, for HTTP, the command line and the demo's prompt.
+//! Direct calls: a single-key Redis command without a Redis connection.
+//!
+//! HTTP runs a [`Call`] on its own node. The command line and the demo's prompt send the command's words to a node,
+//! which runs the same `Call`. From there the command takes the dispatch of the Redis port.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::UNIX_EPOCH;
+use std::sync::Arc;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use quorate_client::{Bucket, Command, Drafts, Error as ClientError, Inapplicable, Level, Reason, Sibling, Token};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use quorate_client::{Bucket, Client, Command, Drafts, Error as ClientError, Inapplicable, Level, Reason, Token};
+use quorate_protocol::Access;
+use quorate_protocol::admission::users::Principal;
+use quorate_protocol::api::failure::Failure;
 use quorate_protocol::api::validate::check_commands;
-use serde::ser::{Serialize, SerializeMap, Serializer};
-use tokio::time::{Instant, sleep};
+use quorate_rpc::kv::CommandRequest;
+use quorate_server::{CommandRunner, ConnectionSlot};
+use serde::ser::SerializeMap;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::data::entry_scan::Scan;
 use super::dispatch::one_key::{Method, OnKeys, counted};
 use super::table::{self, Run};
+use crate::failure::{Kind, may_be_applied};
 use crate::idempotency::IdempotencyKey;
-use crate::redis::engine::{Cell, Edit, RETRY_TIMEOUT, Step, newest, peek, run_remotely, write_back};
-use crate::redis::resp::{Answer, Error, Reply, SIBLINGS};
+use crate::redis::engine::{Caller, Direct, Gateway};
+use crate::redis::resp::{Error, Reply, SIBLINGS};
+use quorate_protocol::api::since::TOO_OLD;
 
+const OLD_NODES: &str =
+    "`call` needs a node of 0.1.4 or later: upgrade a node, or use the program of the nodes' release";
 const NO_STEP: Error = Error::invalid("this command is no step on a collection, such as HSET, SREM or RPUSH");
 
 /// The reply of a command. In JSON, bytes that are not text are `{"base64": ..}`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Said {
     /// Redis's nil.
     Nothing,
@@ -33,7 +47,7 @@ pub enum Said {
 }
 
 /// Why a command has failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum CallError {
     /// Nothing was applied. The text is the error of Redis.
     #[error("{0}")]
@@ -49,6 +63,7 @@ pub enum CallError {
     Fenced,
     /// The cluster did not serve the command.
     #[error(transparent)]
+    #[serde(skip)]
     Failed(#[from] ClientError),
 }
 
@@ -71,33 +86,103 @@ pub fn is_collection_command(name: &str) -> bool {
         .is_some_and(|command| matches!(command.group(), "hash" | "set" | "sorted-set" | "list"))
 }
 
-/// Runs a Redis command that names one key, such as `HSET cart:7 milk 1`.
+/// Has a node run a Redis command that names one key, such as `HSET cart:7 milk 1`.
 ///
 /// # Errors
 /// A [`CallError`] if the command is refused or its request fails.
 pub async fn call(bucket: &Bucket, words: Vec<Bytes>) -> Result<Said, CallError> {
-    Ok(call_as(bucket, words, None).await?.0)
+    let (OnKeys { method, .. }, args) = on_one_key(words.clone())?;
+    match bucket.call(&args[0], words, if method.writes() { Access::Write } else { Access::Read }).await {
+        Ok(answer) => postcard::from_bytes(&answer).map_err(|error| CallError::Refused(error.to_string()))?,
+        Err(error) if error.reason() == Some(&TOO_OLD) && !may_be_applied(&error) => {
+            Err(CallError::Refused(OLD_NODES.to_owned()))
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
-/// Runs a single-key command under an optional idempotency key. Only a command that a node runs as one operation can
-/// have such a key. Also returns the level at which the command ran.
-///
-/// A change that needs consensus still keeps the promise of a level such as `all`: it waits for that level's replicas.
-/// A count or an append does not, as in every client.
-pub(crate) async fn call_as(
-    bucket: &Bucket,
-    words: Vec<Bytes>,
-    name: Option<IdempotencyKey>,
-) -> Result<(Said, Level), CallError> {
-    let (on_keys, args) = on_one_key(words)?;
-    let mut changed_at = None;
-    let reply = run(bucket, on_keys, &args[0], &args[1..], name, &mut changed_at).await?;
-    let asked = bucket.level_in_force().await?;
-    let waits = on_keys.method.writes() && !matches!(on_keys.method, Method::Add(_) | Method::Append);
-    if waits && changed_at == Some(Level::Linearizable) && asked.needs_more_than_consensus() {
-        Box::pin(bucket.wait_until_shown(&args[0], asked)).await?;
+impl CommandRunner for Gateway {
+    fn run(
+        self: Arc<Self>,
+        principal: Principal,
+        slot: Arc<ConnectionSlot>,
+        request: CommandRequest,
+    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
+        let CommandRequest { bucket, level, words, micros_left } = request;
+        let client = self.clients_with_hidden.of(&principal);
+        let bucket = level.into_iter().fold(client.bucket(bucket.as_str()), Bucket::at_level);
+        let bucket = bucket.deadline(Duration::from_micros(micros_left));
+        Box::pin(async move {
+            let call = Call { client, bucket, principal: &principal, slot, name: None };
+            let answer = match call.run(&self, words).await {
+                Err(CallError::Failed(error)) => Err(refusal_or_failure(&error)?),
+                answer => answer.map(|(said, _)| said),
+            };
+            Ok(postcard::to_vec(&answer).expect("numbers and bytes can be encoded").into())
+        })
     }
-    Ok((reply.into(), changed_at.unwrap_or(asked)))
+}
+
+/// Passes the error of the gateway's own client on to the caller's client, which may then ask another node.
+fn refusal_or_failure(error: &ClientError) -> Result<CallError, Failure> {
+    let (outcome, replicas) = (error.outcome(), error.replicas().to_vec());
+    match error.reason() {
+        Some(reason) => Err(Failure { reason: reason.clone(), outcome, replicas }),
+        None if Kind::of(error) == Kind::Invalid => Ok(CallError::Refused(error.to_string())),
+        None => Err(Failure { reason: Reason::Overloaded, outcome, replicas }),
+    }
+}
+
+/// Who runs a command, and where.
+pub(crate) struct Call<'a> {
+    pub(crate) client: Client,
+    /// A handle of `client`, with the caller's level and options.
+    pub(crate) bucket: Bucket,
+    pub(crate) principal: &'a Principal,
+    pub(crate) slot: Arc<ConnectionSlot>,
+    /// Only a command that a node runs as one operation can have an idempotency key.
+    pub(crate) name: Option<IdempotencyKey>,
+}
+
+impl Call<'_> {
+    /// Runs a single-key command. Also returns the level at which the command ran.
+    ///
+    /// Reads, counts and changes of collections run at the handle's level, as in every client. Any other command is
+    /// linearizable. A change that needs consensus still keeps the promise of a level such as `all`: it waits for that
+    /// level's replicas. A count or an append does not, as in every client.
+    pub(crate) async fn run(self, gateway: &Arc<Gateway>, words: Vec<Bytes>) -> Result<(Said, Level), CallError> {
+        let (on_keys @ OnKeys { method, .. }, args) = on_one_key(words)?;
+        let is_linearizable =
+            matches!(method, Method::Write | Method::Append | Method::Merge | Method::Search | Method::Rewrite);
+        if is_linearizable && method.writes() && self.name.is_some() {
+            return Err(Error::invalid("this command takes no Idempotency-Key: sent again, it is applied again").into());
+        }
+        let asked = self.bucket.level_in_force().await?;
+        let level = if is_linearizable { Level::Linearizable } else { asked };
+        let bucket = self.bucket.name().parse().expect("the bucket exists");
+        let caller = Arc::new(Caller {
+            gateway: Arc::clone(gateway),
+            level: Some(level),
+            client: self.client,
+            queue: Mutex::default(),
+            db: Caller::OWN_BUCKET,
+            principal: self.principal.clone(),
+            bucket: if is_linearizable { self.bucket.at_level(level) } else { self.bucket },
+            slot: self.slot,
+            direct: Some(Box::new(Direct {
+                bucket,
+                name: self.name,
+                changed_at: Mutex::new(is_linearizable.then_some(level)),
+            })),
+        });
+        let reply = caller.run_one(on_keys, &args).await.answer?;
+        let changed_at = caller.direct.as_ref().and_then(|direct| *direct.changed_at.lock());
+        let waits = method.writes() && !matches!(method, Method::Add(_) | Method::Append);
+        if waits && changed_at == Some(Level::Linearizable) && asked.needs_more_than_consensus() {
+            Box::pin(caller.bucket.wait_until_shown(&args[0], asked)).await?;
+        }
+        Ok((reply.into(), changed_at.unwrap_or(asked)))
+    }
 }
 
 fn on_one_key(words: Vec<Bytes>) -> Result<(OnKeys, Vec<Bytes>), Error> {
@@ -145,7 +230,9 @@ pub(crate) async fn preview(
         keys.iter().zip(commands).for_each(|(key, command)| drafts.push(bucket, key, command));
         let (on_keys, args) = on_one_key(words)?;
         Ok(match on_keys.method {
-            Method::Query(_) => run(&drafts.enter(bucket), on_keys, &key, &args[1..], None, &mut None).await?.into(),
+            Method::Query(plan) => {
+                plan(&args[1..])?.begin(&drafts.enter(bucket), &key).await?.whole(&args[1..], drop).await?.into()
+            }
             Method::Edit(plan) => {
                 let edit = plan(&args[1..])?;
                 edit.1(drafts.run(bucket, &key, edit.0).await?).into()
@@ -154,69 +241,6 @@ pub(crate) async fn preview(
         })
     };
     (answer.await, drafts.token(bucket, &key))
-}
-
-/// Sets `changed_at` to the level of a command that does not simply read at the handle's level.
-async fn run(
-    bucket: &Bucket,
-    OnKeys { step, method, .. }: OnKeys,
-    key: &Bytes,
-    args: &[Bytes],
-    name: Option<IdempotencyKey>,
-    changed_at: &mut Option<Level>,
-) -> Answer {
-    let edit = match method {
-        Method::Read | Method::Peek => None,
-        Method::Query(plan) => return Box::pin(plan(args)?.begin(bucket, key)).await?.whole(args, drop).await,
-        Method::Scan(kind) => return Scan::new(kind, args)?.send(bucket, key, None).await.map(|((reply, _), _)| reply),
-        Method::Edit(plan) => plan(args).ok(),
-        Method::Add(sign) => counted(sign, args).ok(),
-        Method::Write | Method::Append | Method::Merge | Method::Rewrite if name.is_some() => {
-            return Err(Error::invalid("this command takes no Idempotency-Key: sent again, it is applied again"));
-        }
-        Method::Write | Method::Append | Method::Merge | Method::Search | Method::Rewrite => {
-            *changed_at = Some(Level::Linearizable);
-            return Box::pin(update(bucket, step, key, args)).await;
-        }
-    };
-    if let Some(edit) = edit {
-        let (answer, retried) = (edit.answer(), name.and_then(IdempotencyKey::retried));
-        let written = retried.into_iter().fold(bucket.edit(key, edit.0), quorate_client::Write::op_id).await;
-        *changed_at = written.as_ref().ok().map(quorate_client::Written::level);
-        return answer(written);
-    }
-    let most = AtomicUsize::new(0);
-    let cell = |siblings: &[Sibling]| {
-        most.fetch_max(siblings.len(), Ordering::Relaxed);
-        Ok(Cell::new(newest(siblings), now_ms(bucket)))
-    };
-    let answer = peek(bucket, key, cell, |cell| step(cell, args)).await;
-    check_siblings(bucket, key, most.into_inner()).await.and(answer)
-}
-
-/// Refuses a key with several values, once the upgrade is finalised.
-async fn check_siblings(bucket: &Bucket, key: &Bytes, siblings: usize) -> Result<(), Error> {
-    if siblings > 1 && bucket.has_plain_values(key).await? { Err(SIBLINGS) } else { Ok(()) }
-}
-
-async fn update(bucket: &Bucket, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
-    let (since, bucket) = (Instant::now(), &bucket.clone().at_level(Level::Linearizable));
-    while since.elapsed() < bucket.stretched(RETRY_TIMEOUT) {
-        let begun = Instant::now();
-        let (answer, token, mut cell) = run_remotely(bucket, key, now_ms(bucket), |cell| step(cell, args)).await?;
-        let needs_value = cell.was_read && !matches!(cell.native, Some(Edit(Command::Delete, _)));
-        check_siblings(bucket, key, if needs_value { cell.siblings } else { 0 }).await?;
-        match (cell.native.take(), write_back(bucket, key, token, cell).await) {
-            (Some(edit), Err(Error::Contended)) => return edit.answer()(bucket.edit(key, edit.0).await),
-            (None, Err(Error::Contended)) => sleep(begun.elapsed().mul_f64(rand::random())).await,
-            (_, written) => return written.and(answer),
-        }
-    }
-    Err(Error::Contended)
-}
-
-fn now_ms(bucket: &Bucket) -> u64 {
-    bucket.now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
 impl From<Reply> for Said {
@@ -240,6 +264,7 @@ impl From<Reply> for Said {
 impl Serialize for Said {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
+            _ if !serializer.is_human_readable() => Self::serialize(self, serializer),
             Self::Nothing => serializer.serialize_none(),
             Self::Number(number) => number.serialize(serializer),
             Self::List(items) => items.serialize(serializer),
@@ -252,5 +277,11 @@ impl Serialize for Said {
                 map.end()
             }
         }
+    }
+}
+
+impl<'de> Deserialize<'de> for Said {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::deserialize(deserializer)
     }
 }

@@ -8,11 +8,14 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_client::{Bucket, Client, Commit, Level, Reason, Sibling};
 use quorate_protocol::admission::users::{Principal, Right};
+use quorate_protocol::{BucketId, BucketName};
 use quorate_server::{Auditor, ConnectionSlot, LocalNode};
+use tokio::time::Instant;
 
 use super::{Cell, Gateway, newest};
 use crate::direct::DirectRead;
 use crate::failure::Kind::{Denied, NotLoggedIn, Unavailable};
+use crate::idempotency::IdempotencyKey;
 use crate::redis::resp::{Error, SIBLINGS};
 
 /// A connection's current bucket, level and login.
@@ -30,6 +33,19 @@ pub(crate) struct Caller {
     /// The handle of the database's bucket, at the caller's level.
     pub(crate) bucket: Bucket,
     pub(crate) slot: Arc<ConnectionSlot>,
+    /// Set if the caller is no Redis connection.
+    pub(crate) direct: Option<Box<Direct>>,
+}
+
+/// The caller of one command, through HTTP or `quorate call`.
+///
+/// Its bucket need not be a database, and its handle may have a session, a fence, a receipt and a deadline. So all of
+/// its requests go through that handle, it shares none with other callers, and it waits for no lock and no holder.
+pub(crate) struct Direct {
+    pub(crate) bucket: BucketName,
+    pub(crate) name: Option<IdempotencyKey>,
+    /// The level of the command's change, once that is known.
+    pub(crate) changed_at: Mutex<Option<Level>>,
 }
 
 impl Caller {
@@ -42,7 +58,32 @@ impl Caller {
     ) -> Arc<Self> {
         let bucket = level.into_iter().fold(client.bucket(gateway.bucket_name(db)), Bucket::at_level);
         let (gateway, principal) = (Arc::clone(gateway), principal.clone());
-        Arc::new(Self { gateway, level, client, queue: Mutex::default(), db, principal, bucket, slot })
+        Arc::new(Self { gateway, level, client, queue: Mutex::default(), db, principal, bucket, slot, direct: None })
+    }
+
+    /// The `db` of a [`Direct`] caller. It is no index of `redis.buckets`.
+    pub(crate) const OWN_BUCKET: usize = usize::MAX;
+
+    pub(crate) fn is_direct(&self) -> bool {
+        self.direct.is_some()
+    }
+
+    /// Notes the level of a change, for a caller that reports it.
+    pub(crate) fn note_level(&self, level: Level) {
+        self.direct.iter().for_each(|direct| *direct.changed_at.lock() = Some(level));
+    }
+
+    pub(crate) fn bucket_name(&self, db: usize) -> &BucketName {
+        self.direct.as_ref().map_or_else(|| &self.gateway.buckets()[db], |direct| &direct.bucket)
+    }
+
+    pub(crate) fn bucket_id(&self, db: usize) -> BucketId {
+        self.direct.as_ref().map_or_else(|| self.gateway.bucket_ids[db], |direct| direct.bucket.id())
+    }
+
+    /// See [`Gateway::waits_for_holder`].
+    pub(crate) fn waits_for_holder(&self, error: &Error, since: &mut Option<Instant>) -> bool {
+        !self.is_direct() && self.gateway.waits_for_holder(error, since)
     }
 
     /// Returns a caller for the same user, with the given client and database, at `quorum`.
@@ -52,7 +93,7 @@ impl Caller {
 
     /// Checks that the caller has a right over the keys with a prefix.
     pub(crate) fn may(&self, right: Right, db: usize, prefix: &[u8]) -> Result<(), Reason> {
-        self.gateway.allows(&self.principal, (right, Some(&self.gateway.buckets()[db]), prefix))
+        self.gateway.allows(&self.principal, (right, Some(self.bucket_name(db)), prefix))
     }
 
     /// Checks a right that a command needs. Without the right, notes the denial and returns the command's error.
@@ -92,12 +133,12 @@ impl Caller {
 
     /// Whether the caller gets the newest of a key's siblings, where the bucket allows that.
     pub(crate) fn shows_newest(&self) -> bool {
-        self.gateway.may_show_newest(self.db, self.level)
+        self.gateway.may_show_newest(self.db, if self.is_direct() { Some(Level::Linearizable) } else { self.level })
     }
 
     /// Refuses a key of database `db` with several values, unless the caller is shown the newest.
     pub(crate) fn check_siblings(&self, db: usize, siblings: usize) -> Result<(), Error> {
-        let is_allowed = || self.gateway.property(self.gateway.bucket_name(db), |it| it.show_newest) != Some(false);
+        let is_allowed = || self.gateway.property(self.bucket_name(db).as_str(), |it| it.show_newest) != Some(false);
         if siblings <= 1 || (self.shows_newest() && is_allowed()) { Ok(()) } else { Err(SIBLINGS) }
     }
 
@@ -127,12 +168,12 @@ impl Caller {
 
     /// Whether the local replica holds the key's value from an eventual write.
     pub(crate) fn has_eventual_value(&self, key: &Bytes) -> bool {
-        self.gateway.node.has_eventual_value(self.gateway.bucket_ids[self.db], key)
+        self.gateway.node.has_eventual_value(self.bucket_id(self.db), key)
     }
 
     /// A read of a key at the connection's level.
     pub(crate) fn direct_read<'a>(&'a self, db: usize, key: &'a Bytes) -> DirectRead<'a> {
-        let bucket = self.gateway.bucket_ids[db];
+        let bucket = self.bucket_id(db);
         let (principal, shows_newest) = (&self.principal, self.shows_newest());
         DirectRead { principal, bucket, key, level: self.level, outlines: false, shows_newest }
     }

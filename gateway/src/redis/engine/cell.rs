@@ -6,8 +6,8 @@
 //! For a paged collection the cell holds only the kind and the expiry, and asks its [`Trial`] for the rest.
 
 pub(crate) mod changes;
-pub(crate) mod draft;
 mod list_diff;
+pub(crate) mod pages;
 pub(crate) mod trial;
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::version::siblings::Writer;
 use quorate_protocol::{Actor, Dot, Siblings};
 
-use self::changes::{Changes, TOO_MUCH, pieces};
+use self::changes::{Changes, pieces};
 use self::trial::{Trial, found};
 use crate::redis::resp::{Answer, Error, REPLY_BYTES_MAX, Reply, TOO_LONG, WORD_BYTES, integer};
 
@@ -55,8 +55,6 @@ pub(crate) struct Cell {
     paged_bytes: u64,
     /// The key has older siblings of an expired value. Only other clients see them, but a delete must remove them.
     pub(crate) is_hidden: bool,
-    /// How many values the key has, if a direct call has read it.
-    pub(crate) siblings: usize,
     pub(crate) trial: Option<Box<Trial>>,
     /// The first limit that a command has exceeded. Then nothing may be written.
     pub(crate) exceeded: Option<Error>,
@@ -89,7 +87,6 @@ impl Cell {
             is_paged: outline.is_some(),
             paged_bytes: outline.map_or(0, |it| it.bytes),
             is_hidden: false,
-            siblings: 0,
             trial: None,
             exceeded: None,
             logged: 0,
@@ -179,11 +176,6 @@ impl Cell {
         Ok(self.query(Query::all(kind).counting())?.len)
     }
 
-    /// Returns a random number, which is the same in every run of a trial.
-    pub(crate) fn random(&mut self) -> u64 {
-        self.trial.as_mut().map_or_else(rand::random, |trial| trial.next_seed())
-    }
-
     /// Returns a copy of the cell with all its contents, for [`Self::replace`]. Copying reads no entries.
     pub(crate) fn fork(&mut self) -> Result<Self, Error> {
         let mut fork = Self::new(self.read().clone(), 0);
@@ -260,12 +252,9 @@ impl Cell {
     }
 
     /// Applies an edit to the cell's collection, as a node does at `linearizable`.
-    pub(crate) fn edit(&mut self, Edit(mut command, reply): Edit) -> Answer {
+    pub(crate) fn edit(&mut self, Edit(command, reply): Edit) -> Answer {
         let kind = command.kind().expect("steps edit only collections");
         self.holds(kind)?;
-        if let (Command::Pop { seed, .. }, Some(trial)) = (&mut command, &mut self.trial) {
-            *seed = trial.next_seed();
-        }
         let brought: usize = command.values().iter().map(Bytes::len).sum();
         let is_costly = self.work + self.bytes() + brought > WORK_BYTES_BEFORE_TRIAL;
         if !(self.is_paged || (is_costly && self.trial.is_some())) {
@@ -358,11 +347,6 @@ impl Cell {
     /// Notes that a command is beyond a limit.
     pub(crate) fn exceed(&mut self, excess: Error) -> Error {
         self.exceeded.get_or_insert(excess).clone()
-    }
-
-    /// Why the cell cannot be written, if that is so.
-    pub(crate) fn excess(&self) -> Option<Error> {
-        self.exceeded.clone().or_else(|| self.needs_bulk().then_some(TOO_MUCH))
     }
 
     /// Returns whether only a bulk transaction can write the cell.

@@ -90,6 +90,9 @@ impl Drop for First<'_> {
 
 impl Caller {
     pub(crate) async fn change_blindly(&self, key: &Bytes, change: Blind) -> Sum {
+        if self.is_direct() {
+            return send(&self.bucket, key, change).await;
+        }
         let sign = if let Blind::Add(amount) = change { Some(amount.cmp(&0)) } else { None };
         let name = QueueKey { db: self.db, key: key.clone(), login: self.client.id(), level: self.level, sign };
         let role = match self.gateway.coalescing.lock(&name).entry(name) {

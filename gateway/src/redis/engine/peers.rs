@@ -47,7 +47,7 @@ pub(crate) enum Message {
     Connections(Principal, Filter),
     /// Empties the cache of scripts.
     FlushScripts,
-    /// A `Lock` message that also has prefixes. Earlier releases ignore this variant.
+    /// A `Lock` message that also has prefixes.
     LockPrefixes(Ticket, Vec<u64>, Vec<Target>),
 }
 

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use foldhash::HashMap;
 use parking_lot::Mutex;
-use quorate_client::ClientId;
+use quorate_client::{ClientId, Level};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep};
@@ -128,7 +128,9 @@ impl Caller {
         run: F,
     ) -> impl Future<Output = Answer> + use<F> {
         let ((answer, answered), is_update) = (oneshot::channel(), matches!(kind, JobKind::Update { .. }));
-        let mut own = Vec::from_iter(names.iter().map(|it| (self.client.id(), self.db, is_update, it.0.clone())));
+        let shared = if self.is_direct() { &[] } else { &names[..] };
+        let mut own = Vec::from_iter(shared.iter().map(|it| (self.client.id(), self.db, is_update, it.0.clone())));
+        self.note_level(Level::Linearizable);
         let mut pipeline = (!is_update).then(|| self.queue.lock());
         let State { routes, queues, last } = &mut *self.gateway.queues.state.lock();
         let routed = || own.iter().find_map(|route| routes.get(route)).copied().map(Arc::new);
@@ -224,7 +226,7 @@ async fn work(caller: Arc<Caller>, id: u64, mut new: UnboundedReceiver<Queued>, 
                 size = if attempts.runs == 1 { size } else { count / 2 };
                 continue;
             }
-            Err(error) if caller.gateway.waits_for_holder(&error, &mut attempts.held_since) => continue,
+            Err(error) if caller.waits_for_holder(&error, &mut attempts.held_since) => continue,
             Err(error) if error.kind() == Unavailable && count > 1 && is_separable(&waiting[..count]) => {
                 (attempts, size) = (Attempts::default(), 1);
                 continue;
@@ -277,7 +279,7 @@ impl Attempts {
 
     /// Locks the keys of a group if they are contended. Returns whether the keys were locked.
     async fn take_turn(&mut self, caller @ Caller { gateway, .. }: &Caller, group: &[Queued]) -> bool {
-        if self.conflicts == 0 && !gateway.locks.may_have_any() {
+        if caller.is_direct() || (self.conflicts == 0 && !gateway.locks.may_have_any()) {
             return false;
         }
         let names: BTreeSet<_> =
@@ -329,7 +331,7 @@ impl Attempts {
             .collect();
         let (mut space, read) = (Workspace::default(), read.into_iter().take(KEYS_MAX).collect());
         space.begin(caller);
-        space.reads_locally = self.runs == 1;
+        space.reads_locally = self.runs == 1 && !caller.is_direct();
         if self.conflicts > 1 && !self.has_written {
             Box::pin(space.read_snapshot(read)).await?;
         } else {

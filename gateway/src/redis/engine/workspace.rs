@@ -33,7 +33,7 @@ use super::AT_ONCE_MAX;
 use super::caller::Caller;
 use super::cell::Cell;
 use super::cell::changes::TOO_MUCH;
-use super::cell::draft::Draft;
+use super::cell::pages::PagedCopy;
 use super::cell::trial::{Trial, newest};
 use super::queue::RETRY_TIMEOUT;
 use crate::Bug;
@@ -243,7 +243,7 @@ impl Workspace {
     /// those that use no gateway.
     pub(crate) async fn read_snapshot(&mut self, names: Vec<Name>) -> Result<(), Error> {
         let caller = self.caller()?;
-        let get = |commit: Commit, (db, key): &Name| commit.bucket(caller.gateway.bucket_name(*db)).get(key);
+        let get = |commit: Commit, (db, key): &Name| commit.bucket(caller.bucket_name(*db).as_str()).get(key);
         let Ok(mut found) =
             names.iter().fold(caller.bucket.commit().deadline(caller.bucket.stretched(RETRY_TIMEOUT)), get).await
         else {
@@ -251,7 +251,7 @@ impl Workspace {
         };
         let mut hidden = Vec::new();
         for name in names {
-            found = found.bucket(caller.gateway.bucket_name(name.0));
+            found = found.bucket(caller.bucket_name(name.0).as_str());
             let Some(siblings) = found.siblings(&name.1) else {
                 hidden.push(name);
                 continue;
@@ -324,7 +324,8 @@ async fn read(caller: &Caller, name: &Name, locally: bool) -> Result<Copy, Error
         return Ok(copy);
     }
     let query = || caller.bucket_in(name.0).query(&name.1, Vec::new()).at_level(Level::Linearizable);
-    let Answered { read, .. } = Box::pin(caller.gateway.after_holders(query)).await?;
+    let Answered { read, .. } =
+        if caller.is_direct() { query().await? } else { Box::pin(caller.gateway.after_holders(query)).await? };
     let mut copy = checked_copy(caller, name, read.token(), read.siblings())?;
     copy.cell.is_hidden = read.is_hidden();
     Ok(copy)
@@ -334,7 +335,7 @@ async fn read(caller: &Caller, name: &Name, locally: bool) -> Result<Copy, Error
 /// linearizable read.
 async fn read_locally(caller @ Caller { gateway, .. }: &Caller, name @ (db, key): &Name) -> Option<Copy> {
     caller.may(Right::Read, *db, key).ok()?;
-    let (bucket, patience) = (gateway.bucket_ids[*db], gateway.node.config().coordination.hedge_after);
+    let (bucket, patience) = (caller.bucket_id(*db), gateway.node.config().coordination.hedge_after);
     let (version, siblings) = timeout(patience, gateway.node.last_chosen(bucket, key.clone())).await.ok()??;
     let copy = checked_copy(caller, name, version.token.map(Token::from), &siblings).ok()?;
     if copy.cell.is_paged() {
@@ -350,7 +351,8 @@ fn checked_copy(caller: &Caller, name: &Name, token: Option<Token>, siblings: &[
 
 fn copy(caller: Option<&Caller>, name: &Name, token: Option<Token>, siblings: &[Sibling]) -> Copy {
     let mut cell = Cell::new(newest(siblings), 0);
-
-    cell.trial = caller.map(|it| Trial::on(Draft::new(&it.gateway, name.clone(), token, it.shows_newest())));
+    let draft =
+        |it: &Caller| PagedCopy::new(&it.gateway, (it.bucket_id(name.0), name.1.clone()), token, it.shows_newest());
+    cell.trial = caller.map(draft).map(Trial::on);
     Copy { charged: Usage { peak_bytes: cell.bytes(), ..Usage::default() }, cell, token, may_be_stale: false }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_node::service;
-use quorate_protocol::api::message::{FollowRequest, NewsRequest};
+use quorate_protocol::api::message::FollowRequest;
 use quorate_protocol::api::range::Followed;
 use quorate_protocol::client::watch::News;
 use quorate_protocol::client::watch::polls::{Ask, Replicas};
@@ -16,7 +16,7 @@ pub(crate) enum Watching {
     /// The client asks whether one key has changed, or which of all keys have.
     Ask(u64, Ask, Option<Key>),
     /// The answer to the request with this number.
-    News(u64, News<Bytes>, Option<Replicas>),
+    News(u64, News<Bytes>, Replicas),
 }
 
 impl Node {
@@ -24,15 +24,9 @@ impl Node {
         let followed = Followed { bucket: BUCKET, name: key.map(Key::name).unwrap_or_default(), is_key: key.is_some() };
         let (since, micros_left) = (ask.since, if ask.waits { u64::MAX } else { 0 });
         self.spawn(async move |node| {
-            let answer = match ask.epoch {
-                Some(epoch) => service::follow(node, FollowRequest { followed, since, epoch, micros_left })
-                    .await
-                    .map(|(news, replicas)| Watching::News(number, news, Some(replicas))),
-                None => service::watch(node, NewsRequest { followed, since: since.position(), micros_left })
-                    .await
-                    .map(|news| Watching::News(number, news, None)),
-            };
-            if let Ok(answer) = answer {
+            let request = FollowRequest { followed, since, epoch: ask.epoch, micros_left };
+            if let Ok((news, replicas)) = service::follow(node, request).await {
+                let answer = Watching::News(number, news, replicas);
                 node.env.with(|node, env| node.send(env, from, Payload::Watching(answer)));
             }
         });

@@ -49,20 +49,18 @@ impl World {
         self.options.clients + 2
     }
 
-    /// Begins to follow keys. The client may ask every node, as those of earlier releases do.
+    /// Begins to follow keys.
     pub(crate) fn follow(&mut self) {
         let mut random = self.options.random_of("follower", 0);
         let level = random.pick(&[Level::One, Level::Quorum, Level::Linearizable]);
         let key = random.pick(&Vec::from_iter(Key::of_clients(&self.options)));
         let key = random.chance(400).then_some(key);
         let (members, mut effects) = (BTreeSet::from_iter(self.nodes.keys().copied()), Vec::new());
-        let asks_all = random.chance(200);
-        let first = if asks_all { BTreeSet::new() } else { members.clone() };
-        let machine = Some(Watch::begin([], &first, self.options.core, &mut effects));
+        let machine = Some(Watch::begin([], &members, self.options.core, &mut effects));
         self.follower = Follower { machine, key, level: Some(level), ..Follower::default() };
         let follower = self.follower();
         self.clients.get_mut(&follower).expect("clients stay").keep_session();
-        self.follow_on(|machine, out| if asks_all { machine.ask_all(&members, out) } else { *out = effects });
+        self.follow_on(|_, out| *out = effects);
     }
 
     fn followed(&self) -> Vec<Key> {
@@ -118,7 +116,7 @@ impl World {
         self.follower.asked.remove(&node);
         let News { position, keys, is_all } = news;
         let news = News { position, keys: keys.iter().map(|key| Key::named(key)).collect(), is_all };
-        self.follow_on(|machine, out| machine.heard(node, news, replicas.as_ref(), out));
+        self.follow_on(|machine, out| machine.heard(node, news, &replicas, out));
     }
 
     /// Reads the next key that has changed.

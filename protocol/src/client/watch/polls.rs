@@ -10,7 +10,6 @@
 //!   before, its last changes are missed.
 //! - *Upon a move within more than [`LAYOUTS_UNSEEN_MAX`] layouts that no answer covers*: changes are missed. A node
 //!   may have come and gone as a replica, and a key may have been deleted and purged meanwhile.
-//! - *Upon a node below protocol 21*, which names no replicas: ask every member from then on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,8 +61,8 @@ pub struct Ask {
     pub node: NodeId,
     /// From where the node is to report changes.
     pub since: Since,
-    /// The ring epoch by which the client knows the replicas. None if the client asks every member.
-    pub epoch: Option<RingEpoch>,
+    /// The ring epoch by which the client knows the replicas.
+    pub epoch: RingEpoch,
     /// Whether the node is to wait for a change.
     pub waits: bool,
 }
@@ -75,7 +74,6 @@ pub struct Polls {
     nodes: BTreeMap<NodeId, Poll>,
     /// Zero until the first answer.
     epoch: RingEpoch,
-    asks_all: bool,
     options: Options,
 }
 
@@ -95,18 +93,6 @@ impl Polls {
         polls
     }
 
-    /// Whether the client asks every member, and so must follow the members itself.
-    #[must_use]
-    pub fn asks_all(&self) -> bool {
-        self.asks_all
-    }
-
-    /// Asks these members from now on, whichever nodes are replicas.
-    pub fn ask_all(&mut self, members: &BTreeSet<NodeId>, asks: &mut Vec<Ask>) {
-        self.asks_all = true;
-        self.set(members, Since::Now, asks);
-    }
-
     fn set(&mut self, nodes: &BTreeSet<NodeId>, since: Since, asks: &mut Vec<Ask>) {
         for (node, poll) in &mut self.nodes {
             poll.left_by = poll.left_by.or(Some(self.epoch)).filter(|_| !nodes.contains(node));
@@ -120,20 +106,20 @@ impl Polls {
     }
 
     fn ask(&self, node: NodeId, asks: &mut Vec<Ask>) {
-        let epoch = (!self.asks_all).then_some(self.epoch);
+        let epoch = self.epoch;
         asks.extend(self.nodes.get(&node).map(|it| Ask { node, since: it.since, epoch, waits: it.left_by.is_none() }));
     }
 
     /// Handles a node's answer. Returns whether changes may have been missed.
-    pub fn heard<K>(&mut self, node: NodeId, news: &News<K>, replicas: Option<&Replicas>, asks: &mut Vec<Ask>) -> bool {
+    pub fn heard<K>(&mut self, node: NodeId, news: &News<K>, replicas: &Replicas, asks: &mut Vec<Ask>) -> bool {
         let mut has_missed = false;
-        if let Some(newer) = replicas.filter(|it| it.epoch > self.epoch && !self.asks_all) {
+        if replicas.epoch > self.epoch {
             let is_first = self.epoch == RingEpoch::default();
-            has_missed = is_first || newer.epoch.0 - newer.same_until.max(self.epoch).0 > LAYOUTS_UNSEEN_MAX;
-            self.epoch = newer.epoch;
+            has_missed = is_first || replicas.epoch.0 - replicas.same_until.max(self.epoch).0 > LAYOUTS_UNSEEN_MAX;
+            self.epoch = replicas.epoch;
             if is_first || !self.options.has(Defect::WatchStaysAtFormerReplicas) {
                 self.set(
-                    &newer.nodes.iter().copied().collect(),
+                    &replicas.nodes.iter().copied().collect(),
                     if is_first { Since::Now } else { Since::Replica },
                     asks,
                 );
@@ -142,7 +128,7 @@ impl Polls {
         let Some(poll) = self.nodes.get_mut(&node) else { return has_missed };
         let was_wrong_guess = poll.since == Since::Now && poll.left_by.is_some();
         (poll.since, poll.is_failing) = (Since::Position(news.position), false);
-        let has_left = poll.left_by.is_some_and(|left_by| replicas.is_none_or(|it| it.epoch >= left_by));
+        let has_left = poll.left_by.is_some_and(|left_by| replicas.epoch >= left_by);
         if was_wrong_guess || (has_left && news.keys.is_empty()) {
             self.nodes.remove(&node);
         }
@@ -191,11 +177,11 @@ mod tests {
         let (news, mut asks) = (News::<u8> { position: POSITION, keys: Vec::new(), is_all }, Vec::new());
         let nodes = nodes.iter().copied().map(NodeId).collect();
         let replicas = Replicas { epoch: RingEpoch(epoch), nodes, same_until: RingEpoch(same_until) };
-        (polls.heard(NodeId(node), &news, Some(&replicas), &mut asks), asks)
+        (polls.heard(NodeId(node), &news, &replicas, &mut asks), asks)
     }
 
     fn ask(node: u64, since: Since, epoch: u64, waits: bool) -> Ask {
-        Ask { node: NodeId(node), since, epoch: Some(RingEpoch(epoch)), waits }
+        Ask { node: NodeId(node), since, epoch: RingEpoch(epoch), waits }
     }
 
     /// Polls of the replicas n1 and n2, at ring epoch 10.
@@ -226,13 +212,5 @@ mod tests {
     fn a_move_within_many_unseen_layouts_misses_changes() {
         assert!(!hear(&mut following(), 1, true, [10, 13], &[1, 2]).0);
         assert!(hear(&mut following(), 1, true, [10, 14], &[1, 2]).0);
-    }
-
-    #[test]
-    fn beside_an_old_node_every_member_is_asked_until_it_leaves() {
-        let (mut polls, mut asks) = (following(), Vec::new());
-        polls.ask_all(&[1, 5].map(NodeId).into(), &mut asks);
-        assert!(!polls.failed(NodeId(5), &mut asks) && polls.failed(NodeId(2), &mut asks));
-        assert_eq!(asks, [Ask { epoch: None, ..ask(5, Since::Now, 0, true) }; 2]);
     }
 }

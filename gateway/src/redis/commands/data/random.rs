@@ -41,7 +41,7 @@ pub(crate) fn entries(cell: &mut Cell, kind: Kind, args: &[Bytes]) -> Answer {
 /// Draws `count` distinct entries at random, and returns their words. With a negative count, entries may repeat.
 fn draw(cell: &mut Cell, kind: Kind, count: i64) -> Result<Vec<Bytes>, Error> {
     let len = unless_stream(cell.query(Query::all(kind).counting())?)?.len as usize;
-    let (mut random, wanted) = (StdRng::seed_from_u64(cell.random()), count.unsigned_abs() as usize);
+    let (mut random, wanted) = (StdRng::seed_from_u64(rand::random()), count.unsigned_abs() as usize);
     let ranks = match count {
         _ if len == 0 => Vec::new(),
         0.. if wanted >= len => return cell.words(Query::all(kind)),

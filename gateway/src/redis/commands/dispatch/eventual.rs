@@ -17,7 +17,7 @@ const EXPIRED: Reason = Reason::Inapplicable { why: Inapplicable::Expired };
 
 impl Caller {
     pub(crate) fn has_eventual_deletes(&self) -> bool {
-        self.gateway.node.config().redis.eventual_deletes
+        self.gateway.node.config().redis.eventual_deletes && !self.is_direct()
     }
 
     /// Returns the level in force, or `None` if deletes are linearizable at that level.
@@ -52,7 +52,7 @@ impl Caller {
             (true, true) if merges => {
                 let expire = Command::Expire(cell.expires_ms().map(i64::unsigned_abs));
                 match self.bucket.edit(key, expire).merging().await {
-                    // The key holds counts, or the coordinator is of an earlier release.
+                    // The key holds counts.
                     Err(error) if is_inapplicable(&error) => return Ok(None),
                     written => _ = written?,
                 }

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_client::{
-    Body, Bucket, Command, Counter, Error as ClientError, Inapplicable, Kind, Level, Reason, Sibling, Written,
+    Body, Bucket, Command, Counter, Error as ClientError, Inapplicable, Kind, Level, Reason, Sibling, Write, Written,
 };
 use quorate_protocol::api::bucket::Counts;
 use quorate_protocol::api::failure::Excess;
 use quorate_protocol::api::validate::check_commands;
 use quorate_server::Unread;
 
+use crate::idempotency::IdempotencyKey;
 use crate::redis::commands::data::collections::{Planned, number};
 use crate::redis::commands::data::reads::Asked;
 use crate::redis::commands::data::strings::amount;
@@ -126,7 +127,7 @@ impl Caller {
         let (mut rest, mut held_since) = (None, None);
         let answer = loop {
             match self.run(command, &args[0], &args[1..], &mut rest).await {
-                Err(error) if self.gateway.waits_for_holder(&error, &mut held_since) => {}
+                Err(error) if self.waits_for_holder(&error, &mut held_since) => {}
                 answer => break answer,
             }
         };
@@ -147,7 +148,7 @@ impl Caller {
         rest: &mut Option<Rest>,
     ) -> Answer {
         let atomically = || Box::pin(self.run_atomically(command, [std::slice::from_ref(key), args].concat()));
-        if !matches!(method, Method::Rewrite) && self.gateway.locks.may_have_any() {
+        if !matches!(method, Method::Rewrite) && self.gateway.locks.may_have_any() && !self.is_direct() {
             let bucket = self.bucket.name();
             let target = if method.writes() { Target::key(bucket, key) } else { Target::reads(bucket) };
             Box::pin(self.gateway.wait_for_locks(None, &[target])).await;
@@ -160,13 +161,17 @@ impl Caller {
             Method::Scan(kind) => return Box::pin(self.scan_entries(kind, key, args)).await,
             Method::Edit(plan) => {
                 let Ok(edit) = plan(args) else { return Box::pin(self.peek(step, key, args)).await };
-                if check_commands(std::slice::from_ref(&edit.0)) == Err(Reason::Excess(Excess::CommandEntries)) {
+                let is_large =
+                    check_commands(std::slice::from_ref(&edit.0)) == Err(Reason::Excess(Excess::CommandEntries));
+                if is_large && self.direct.as_ref().is_none_or(|direct| direct.name.is_none()) {
                     return atomically().await;
                 }
                 return Box::pin(self.edit(key, edit)).await;
             }
             Method::Merge => Box::pin(self.merge(step, key, args)).await?,
-            Method::Add(sign) if self.merges_counts() => return Box::pin(self.edit(key, counted(sign, args)?)).await,
+            Method::Add(sign) if self.merges_counts() || self.is_direct() => {
+                return Box::pin(self.edit(key, counted(sign, args)?)).await;
+            }
             Method::Add(sign) => self.change_blindly(key, Blind::Add(amount(sign, args)?)).await?.map(Reply::Integer),
             Method::Append => match self.bucket.append(key, args[0].clone()).await {
                 Err(error) if is_inapplicable(&error) => None,
@@ -176,7 +181,8 @@ impl Caller {
                 // A dry run shows whether the command depends on the current value.
                 let mut trial = Cell::new(Body::Tombstone, self.gateway.node.now_ms());
                 let answer = step(&mut trial, args);
-                if !trial.was_read {
+                // A bucket that refuses blind writes takes a direct call's write as a compare-and-set.
+                if !trial.was_read && (!self.is_direct() || self.takes_blind_writes()) {
                     if trial.was_written {
                         self.change_blindly(key, Blind::Write(trial.into_body())).await?;
                     }
@@ -222,7 +228,9 @@ impl Caller {
     }
 
     async fn read(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
-        if let Some(found) = self.direct_read(self.db, key).run(&self.gateway.node).await? {
+        if !self.is_direct()
+            && let Some(found) = self.direct_read(self.db, key).run(&self.gateway.node).await?
+        {
             self.check_siblings(self.db, found.values)?;
             let now_ms = found.body.expires_ms().map_or(0, |_| self.gateway.node.now_ms());
             return step(&mut Cell::new(found.body, now_ms), args);
@@ -241,7 +249,11 @@ impl Caller {
         let begun = asked?.begin(&self.bucket, key).await?;
         self.check_siblings(self.db, begun.siblings())?;
         let mut held = Vec::new();
-        let (reply, more) = begun.streamed(args, |bytes| held.push(self.slot.hold(bytes))).await?;
+        let hold = |bytes| held.push(self.slot.hold(bytes));
+        if self.is_direct() {
+            return begun.whole(args, hold).await;
+        }
+        let (reply, more) = begun.streamed(args, hold).await?;
         *rest = more;
         Ok(reply)
     }
@@ -255,10 +267,15 @@ impl Caller {
         self.send(&self.bucket, key, edit).await
     }
 
-    /// Has a node run a command.
+    /// Has a node run a command. A direct call's command merges only where that of a client does.
     async fn send(&self, bucket: &Bucket, key: &Bytes, edit: Edit) -> Answer {
-        let (answer, written) = (edit.answer(), bucket.edit(key, edit.0).merging().await);
-        answer(written)
+        let (answer, write) = (edit.answer(), bucket.edit(key, edit.0));
+        let written = match &self.direct {
+            Some(direct) => direct.name.and_then(IdempotencyKey::retried).into_iter().fold(write, Write::op_id),
+            None => write.merging(),
+        }
+        .await;
+        answer(written.inspect(|written| self.note_level(written.level())))
     }
 
     pub(crate) fn merges_counts(&self) -> bool {

@@ -105,7 +105,7 @@ impl Workspace {
         }
         let (mut taken, is_checked) = (Vec::new(), !self.has(Bug::ReadNotChecked));
         self.copies.retain(|(db, key), Copy { cell, token, .. }| {
-            let name = || KeyName { bucket: gateway.bucket_ids[*db], key: key.clone() };
+            let name = || KeyName { bucket: caller.bucket_id(*db), key: key.clone() };
             taken.extend(token.filter(|_| !cell.was_written && is_checked).map(|token| (name(), token.into())));
             cell.was_written
         });
@@ -113,10 +113,10 @@ impl Workspace {
     }
 
     /// Whether some keys can lose their majority while others keep theirs, and a bulk transaction can spare those.
-    fn spans_replicas(&self, Caller { gateway, .. }: &Caller) -> bool {
+    fn spans_replicas(&self, caller @ Caller { gateway, .. }: &Caller) -> bool {
         let layout = gateway.node.layout();
         let replicas = |(db, key): &Name| {
-            let bucket = layout.buckets().get(&gateway.bucket_ids[*db])?;
+            let bucket = layout.buckets().get(&caller.bucket_id(*db))?;
             Some(&layout.get(layout.group(bucket, gateway.partitions.of_key(key)))?.homes)
         };
         let mut all = self.names().filter_map(replicas);
@@ -138,7 +138,7 @@ impl Workspace {
         for ((db, key), Copy { cell, token, .. }) in std::mem::take(&mut self.copies) {
             entries += cell.staged_entries;
             if let Some((bulk, source)) = bulk.as_mut().zip(cell.source()) {
-                bulk.copies.push((KeyName { bucket: caller.gateway.bucket_ids[db], key: key.clone() }, source));
+                bulk.copies.push((KeyName { bucket: caller.bucket_id(db), key: key.clone() }, source));
             }
             if let (1, Some(token), None) = (count, token, &bulk) {
                 return write_back(&caller.bucket_in(db), &key, token, cell).await;
@@ -146,7 +146,7 @@ impl Workspace {
             commit = token
                 .filter(|_| cell.was_written || !self.has(Bug::ReadNotChecked))
                 .into_iter()
-                .fold(commit.bucket(caller.gateway.bucket_name(db)), |it, token| it.check(&key, token));
+                .fold(commit.bucket(caller.bucket_name(db).as_str()), |it, token| it.check(&key, token));
             if cell.was_written {
                 commit = cell.write(commit, &key);
             }
@@ -181,7 +181,7 @@ async fn check(caller: &Caller, name: &Name, token: Token) -> Result<(), Error> 
 }
 
 /// Writes the cell's changes, if the key still has the token.
-pub(crate) async fn write_back(bucket: &Bucket, key: &[u8], token: Token, cell: Cell) -> Result<(), Error> {
+async fn write_back(bucket: &Bucket, key: &[u8], token: Token, cell: Cell) -> Result<(), Error> {
     if !cell.was_written {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! Drafts: how a workspace works on a collection whose entries lie in pages.
+//! How a workspace works on a collection whose entries lie in pages.
 //!
 //! The node keeps a private copy of the version that the workspace has read, and takes each step on it at once.
 
@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_client::{Inapplicable, Level, Token};
+use quorate_protocol::BucketId;
 use quorate_protocol::api::collection::query::Step;
 use quorate_protocol::replica::Refusal::TooLarge;
 use quorate_rpc::kv::ReadRequest;
-use quorate_server::Reservation;
+use quorate_server::{Draft, Reservation};
 
 use super::changes::TOO_MUCH;
 use super::trial::Tried;
@@ -20,20 +21,25 @@ use crate::redis::resp::Error;
 const READ_MICROS: u64 = 2_000_000;
 
 /// A transaction's private copy of a large collection. Unless the copy is given, the draft reads it on first use.
-pub(crate) struct Draft {
+pub(crate) struct PagedCopy {
     gateway: Arc<Gateway>,
-    name: (usize, Bytes),
+    name: (BucketId, Bytes),
     /// The version that the caller has read, with its own rights. Without one, the first step deletes the key.
     token: Option<Token>,
     shows_newest: bool,
-    pub(crate) copy: Option<quorate_server::Draft>,
+    pub(crate) copy: Option<Draft>,
     memory: Reservation,
     /// The failure that has made the draft's answers invalid, if any.
     pub(crate) failure: Option<Error>,
 }
 
-impl Draft {
-    pub(crate) fn new(gateway: &Arc<Gateway>, name: (usize, Bytes), token: Option<Token>, shows_newest: bool) -> Self {
+impl PagedCopy {
+    pub(crate) fn new(
+        gateway: &Arc<Gateway>,
+        name: (BucketId, Bytes),
+        token: Option<Token>,
+        shows_newest: bool,
+    ) -> Self {
         let gateway = Arc::clone(gateway);
         Self { gateway, name, token, shows_newest, copy: None, memory: Reservation::default(), failure: None }
     }
@@ -56,22 +62,20 @@ impl Draft {
     }
 
     async fn try_take(&mut self, step: &Step) -> Result<Tried, Error> {
-        let Self { gateway, name: (db, key), .. } = self;
+        let Self { gateway, name: (bucket, key), .. } = self;
         let copy = match &mut self.copy {
             Some(copy) => copy,
             none => {
-                let bucket = gateway.property(gateway.bucket_name(*db), |rules| rules.id).ok_or(Error::Contended)?;
                 let level = Some(Level::Linearizable);
                 let read = gateway.node.draft(ReadRequest {
-                    bucket,
+                    bucket: *bucket,
                     key: key.clone(),
                     level,
                     seen: None,
                     micros_left: READ_MICROS,
                     shows_newest: self.shows_newest,
                 });
-                let is_same =
-                    |copy: &quorate_server::Draft| self.token.is_none() || self.token == copy.token.map(Token::from);
+                let is_same = |copy: &Draft| self.token.is_none() || self.token == copy.token.map(Token::from);
                 none.insert(read.await.ok().filter(is_same).ok_or(Error::Contended)?)
             }
         };
@@ -82,7 +86,7 @@ impl Draft {
     }
 }
 
-impl fmt::Debug for Draft {
+impl fmt::Debug for PagedCopy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.name.fmt(f)
     }
