@@ -105,6 +105,7 @@ test-long: binary model ## run what takes hours: all models, SEEDS of each workl
 	scripts/simulate-workloads "$(OPTIMISED)" $(SEEDS) "$(CARGO_TARGET_DIR)/failure" </dev/null
 	"$(OPTIMISED)" sim --catalogue "$(CARGO_TARGET_DIR)/bug-catalogue.md" --trials 2 --seeds 2000 </dev/null
 	KILLS=200 POWER_FAILURES=20 $(MAKE) --no-print-directory test-e2e ARGS='-k test_crashes'
+	$(MAKE) --no-print-directory test-e2e ARGS='-m long'
 	OPERATIONS=100000 $(MAKE) --no-print-directory test-e2e ARGS='-k test_dictionary'
 	$(MAKE) --no-print-directory test-benchmarks
 	scripts/check-api </dev/null

@@ -163,9 +163,9 @@ impl Bucket {
     /// For gateways: returns the level of operations through this handle: its own, or else the bucket's.
     #[cfg(feature = "internal")]
     #[doc(hidden)]
-    pub async fn level_in_force(&self) -> Result<Level, Error> {
+    pub async fn level_in_force(&self, key: &[u8]) -> Result<Level, Error> {
         let found = self.inner.bucket(&self.name, self.inner.budget(self.settings.deadline)).await;
-        let (_, info) = found.map_err(|reason| self.target("").invalid(crate::Verb::Edit, None, reason))?;
+        let (_, info) = found.map_err(|reason| self.target(key).invalid(crate::Verb::Edit, None, reason))?;
         Ok(self.settings.scoped(self.settings.level.unwrap_or(info.level), Some(&info), &self.inner))
     }
 

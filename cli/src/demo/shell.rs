@@ -296,7 +296,9 @@ impl Shell {
                 .filter(|it| !it.is_empty())
                 .map_or("nothing".into(), |it| it.join("\n"))),
             Err(CallError::Refused(why) | CallError::Conflict(why)) => Err(Failure::Conflict(why)),
-            Err(refused @ (CallError::Fenced | CallError::Siblings)) => Err(Failure::Conflict(refused.to_string())),
+            Err(refused @ (CallError::Fenced | CallError::Siblings | CallError::OldNodes)) => {
+                Err(Failure::Conflict(refused.to_string()))
+            }
             Err(CallError::Failed(error)) => {
                 let access = if error.operation().verb.is_mutation() { Access::Write } else { Access::Read };
                 Err(self.failed(error, access, Some(route)))

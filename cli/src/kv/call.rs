@@ -53,6 +53,7 @@ pub(crate) async fn call(command: CallCommand, globals: &Globals) -> Result<Exit
             return Err(CliError::usage(refused));
         }
         Err(siblings @ CallError::Siblings) => return Err(CliError::new(Exit::Siblings, siblings)),
+        Err(old @ CallError::OldNodes) => return Err(CliError::new(Exit::Unavailable, old)),
         // `call` takes no operation id under which it could be retried.
         Err(CallError::Failed(error)) => return Err(CliError::new(crate::error::exit_of(&error), error)),
     };

@@ -35,7 +35,7 @@ pub(super) const BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 pub(super) struct Words(#[serde(deserialize_with = "at_most::<_, _, COMMAND_WORDS_MAX>")] Vec<Word>);
 
 #[derive(Deserialize, ToSchema)]
-#[serde(untagged, remote = "Self")]
+#[serde(untagged, remote = "Self", expecting = "a word must be a text, a number or {\"base64\": ..}")]
 pub(super) enum Word {
     Text(String),
     Whole(i64),
@@ -203,10 +203,12 @@ pub(super) fn problem(error: CallError, name: Option<IdempotencyKey>) -> Problem
         CallError::Refused(text) => Problem::invalid(text),
         CallError::Conflict(text) => Problem::new(StatusCode::CONFLICT, text),
         CallError::Siblings => Problem::new(StatusCode::CONFLICT, error),
+        CallError::OldNodes => Problem::new(StatusCode::SERVICE_UNAVAILABLE, error),
         CallError::Fenced => Problem::fenced(error),
         CallError::Failed(error) => {
             let mut problem = Problem::from(judged(error, name));
-            if name.is_none() && problem.0.operation.take().is_some() {
+            if name.is_none() && problem.0.outcome == "unknown" {
+                problem.0.operation = None;
                 problem.0.advice = Some("read the key to see what became of it: sent again, it is applied again");
                 problem.0.retryable = None;
             }

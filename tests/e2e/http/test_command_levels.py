@@ -30,7 +30,8 @@ def test_a_change_at_all_fails_without_the_third_replica(cluster):
             ("level=all", "GETSET", "levels:b", "new"),
             ("bucket=everywhere", "HSET", "levels:d", "field", "new"),
         ]:
-            assert command(cluster, query, *words).json()["outcome"] == "unknown", words
+            problem = command(cluster, query, *words).json()
+            assert problem["outcome"] == "unknown" and problem["advice"].startswith("read the key"), words
         with pytest.raises(subprocess.CalledProcessError):
             cluster.cli("call", "SET", "levels:a", "new", "--level", "all", "--via", "n1")
 
@@ -42,3 +43,8 @@ def test_a_command_runs_in_a_bucket_that_is_no_database_of_the_redis_port(cluste
     assert cluster.cli("call", "HINCRBYFLOAT", "aside:h", "f7", "0.5", "--bucket", "aside").strip() == "7.5"
     assert len(command(cluster, "bucket=aside", "HRANDFIELD", "aside:h", 100).json()["result"]) == 100
     assert command(cluster, "", "EXISTS", "aside:h").json() == {"result": 0}
+
+
+def test_a_refusal_names_the_key_or_the_word(cluster):
+    assert command(cluster, "bucket=nope", "SET", "a", "b").json()["detail"].startswith('change "a" in bucket nope')
+    assert "a word must be a text, a number" in command(cluster, "", "SET", "a", None).json()["detail"]

@@ -6,6 +6,8 @@ One node runs behind a proxy, which loses and forges answers.
 import base64
 import itertools
 import re
+import subprocess
+import sys
 import time
 import uuid
 
@@ -14,6 +16,7 @@ import pytest
 import wire
 from advice import Shop, says
 from conftest import eventually
+from wheel import site_packages
 
 # Refusals that a node gives only in a race, or to no command. The proxy gives them in its place.
 # Each has the bytes of its `Reason`, and the options of the put that follows the advice.
@@ -96,22 +99,38 @@ def test_the_key_is_read_after_an_impossible_answer(shop):
     assert shop.do("get odd") == "1234567"
 
 
+def python_fails(shop, statement, words):
+    """Runs a statement on the Python client `kv`, at `quorum`. Unlike `call`, a client sends a command again."""
+    program = f"import quorate\nkv = quorate.Client().using(level='quorum')\n{statement}"
+    environment = shop.environment(None) | {"PYTHONPATH": site_packages()}
+    ran = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True)
+    assert ran.returncode and says(ran.stderr, words), ran.stderr
+
+
 def test_a_command_on_an_expired_collection_is_sent_at_linearizable(shop):
     shop.do("call SADD brief old")
     shop.do("call PEXPIRE brief 1")
     shop.comes_to_say("call EXISTS brief", "0")
     with shop.proxy.fault(wire.WRITE, answer=hang_up_once()):
-        shop.refuses("call --level quorum SADD brief new", "the key has expired, as far as this node knows")
+        python_fails(shop, "kv.set('brief').add('new')", "the key has expired, as far as this node knows")
     shop.do("call --level linearizable SADD brief new")
     assert shop.redis()("SMEMBERS", "brief") == ["new"]
 
 
 def test_a_list_is_read_when_a_push_cannot_be_repeated(shop):
     with shop.proxy.fault(wire.WRITE, answer=hang_up_once()):
-        shop.refuses("call --level quorum RPUSH list a", "the connection broke before the answer")
+        python_fails(shop, "kv.list('list').push('a')", "the connection broke before the answer")
     with shop.proxy.fault(wire.WRITE, error=[35, 1, 0]):  # only a Rust program can send it again
-        shop.refuses("call --level quorum RPUSH list a", "below linearizable this command cannot be run")
+        python_fails(shop, "kv.list('list').push('a')", "below linearizable this command cannot be run")
     assert shop.redis()("LRANGE", "list", 0, -1) == ["a"]
+
+
+def test_call_does_not_send_a_change_again_after_its_answer_is_lost(shop):
+    answers = itertools.count()
+    # The first answer is to the request without words.
+    with shop.proxy.fault(wire.COMMAND, answer=lambda frame: None if next(answers) == 1 else frame):
+        shop.do("call INCR once", code=7)
+    assert shop.do("get once") == "1"
 
 
 def test_a_late_retry_is_sent_as_a_new_operation(shop):

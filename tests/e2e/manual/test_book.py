@@ -164,7 +164,7 @@ def test_commands_that_build_name_what_exists(name):
         if target := re.match(r"scripts/fuzz (\w+)", command):
             assert any([*ROOT.glob(f"{crate}fuzz/*/{target[1]}.rs")] for crate in ("", "*/")), command
         for kind, target in re.findall(r"--(test|example) (\w+)", command):
-            places = (f"{crate}{kind}s/{target}{end}" for crate in ("", "*/") for end in (".rs", "/main.rs"))
+            places = (f"{crate}{kind}s/{target}{end}" for crate in ("", "*/", "*/*/") for end in (".rs", "/main.rs"))
             assert any(list(ROOT.glob(place)) for place in places), command
 
 

@@ -21,6 +21,7 @@ ERRORS = {
     "client/src/net/link.rs": "LinkError",
     "client/src/types/lock.rs": "LockError",
     "client/src/types/typed.rs": "TypedError",
+    "gateway/src/redis/commands/call.rs": "CallError",
     "protocol/src/admission/users.rs": "AccessRefusal InvalidUserName",
     "protocol/src/admission/users/grant.rs": "InvalidGrant",
     "protocol/src/api/message.rs": "NotChanged",

@@ -166,7 +166,7 @@ def agreed_safety(nodes):
     return safety
 
 
-@pytest.mark.parametrize("size", [5, 20])
+@pytest.mark.parametrize("size", [5, pytest.param(20, marks=pytest.mark.long)])
 def test_each_alert_fires_at_its_fault_and_status_tells_an_outage(tmp_path, size):
     with cluster(tmp_path, size) as nodes:
         safety, healthy = agreed_safety(nodes), scrape(nodes, size)

@@ -201,7 +201,7 @@ def test_quorum_is_a_map_once_the_upgrade_is_finalised(tmp_path):
     with Nodes(tmp_path, tls=False, binary=OLD) as nodes:
         for key, level in zip(keys, itertools.cycle(["all", "linearizable"])):
             ask(1, "PUT", key, f"{key} old", level)
-        assert "needs a node of 0.1.4 or later" in nodes.run("call", "INCR", "count", code=2)
+        assert "needs a node of 0.1.4 or later" in nodes.run("call", "INCR", "count", code=6)
         for node in 1, 2, 3:
             nodes.stop(node)
             nodes.start(node)

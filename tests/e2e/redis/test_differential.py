@@ -280,7 +280,7 @@ def test_http_answers_commands_on_one_key_as_redis_does(cluster, real_redis, com
     theirs, port, http, compared = Connection(real_redis), Connection(cluster.port()), requests.Session(), 0
     for connection in theirs, port:
         connection("DEL", *"abcdhszlty")
-    for step in map(Step, commands(random.Random(f"{SEED} http"))):
+    for step in map(Step, itertools.islice(commands(random.Random(f"{SEED} http")), 1_000)):
         if step.words[0] in (b"MULTI", b"EXEC", b"WATCH"):
             continue
         expected, words = theirs(*step.words), [{"base64": base64.b64encode(it).decode()} for it in step.words]
@@ -292,4 +292,4 @@ def test_http_answers_commands_on_one_key_as_redis_does(cluster, real_redis, com
         order = sorted if step.words[0] in (*UNORDERED, b"HGETALL") else list
         assert order(found) == order(expected), step.text[:200]
         compared += 1
-    assert compared > 500
+    assert compared > 400

@@ -12,7 +12,7 @@ import threading
 
 VERSION = 21
 # Methods of `KeyValue`.
-WRITE, CHANGE, CHANGE_LAYOUT = 1, 2, 12
+WRITE, CHANGE, CHANGE_LAYOUT, COMMAND = 1, 2, 12, 42
 # Answers to a hello.
 WELCOME, REFUSED, PRESENCE = 0, 1, 3
 

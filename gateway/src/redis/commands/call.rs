@@ -10,7 +10,9 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use quorate_client::{Bucket, Client, Command, Drafts, Error as ClientError, Inapplicable, Level, Reason, Token};
+use quorate_client::{
+    Bucket, Client, Command, Drafts, Error as ClientError, Inapplicable, Level, Outcome, Reason, Token,
+};
 use quorate_protocol::Access;
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::failure::Failure;
@@ -28,8 +30,6 @@ use crate::redis::engine::{Caller, Direct, Gateway};
 use crate::redis::resp::{Error, Reply, SIBLINGS};
 use quorate_protocol::api::since::TOO_OLD;
 
-const OLD_NODES: &str =
-    "`call` needs a node of 0.1.4 or later: upgrade a node, or use the program of the nodes' release";
 const NO_STEP: Error = Error::invalid("this command is no step on a collection, such as HSET, SREM or RPUSH");
 
 /// The reply of a command. In JSON, bytes that are not text are `{"base64": ..}`.
@@ -56,11 +56,16 @@ pub enum CallError {
     #[error("{0}")]
     Conflict(String),
     /// Nothing was applied, because the command needs the key's value, and the key has several.
-    #[error("the key has siblings: read them, and write with that context")]
+    #[error("{}", Inapplicable::Siblings)]
     Siblings,
     /// Nothing was applied, because a later holder of the lock has written the key.
     #[error("{}", Inapplicable::LockLost)]
     Fenced,
+    /// Nothing was sent, because only nodes of the last release have answered.
+    #[error(
+        "`call` needs a node of 0.1.4 or later, and none answers: start or upgrade one, or use the program of 0.1.3"
+    )]
+    OldNodes,
     /// The cluster did not serve the command.
     #[error(transparent)]
     #[serde(skip)]
@@ -94,10 +99,15 @@ pub async fn call(bucket: &Bucket, words: Vec<Bytes>) -> Result<Said, CallError>
     let (OnKeys { method, .. }, args) = on_one_key(words.clone())?;
     match bucket.call(&args[0], words, if method.writes() { Access::Write } else { Access::Read }).await {
         Ok(answer) => postcard::from_bytes(&answer).map_err(|error| CallError::Refused(error.to_string()))?,
-        Err(error) if error.reason() == Some(&TOO_OLD) && !may_be_applied(&error) => {
-            Err(CallError::Refused(OLD_NODES.to_owned()))
+        Err(error) if error.reason() == Some(&TOO_OLD) && !may_be_applied(&error) => Err(CallError::OldNodes),
+        Err(mut error) => {
+            if let ClientError::Failed { operation, outcome: Outcome::NotApplied, .. } = &mut error
+                && needs_consensus(method)
+            {
+                operation.level = Some(Level::Linearizable);
+            }
+            Err(error.into())
         }
-        Err(error) => Err(error.into()),
     }
 }
 
@@ -133,6 +143,11 @@ fn refusal_or_failure(error: &ClientError) -> Result<CallError, Failure> {
     }
 }
 
+/// Whether a direct call's command is linearizable at any level.
+fn needs_consensus(method: Method) -> bool {
+    matches!(method, Method::Write | Method::Append | Method::Merge | Method::Search | Method::Rewrite)
+}
+
 /// Who runs a command, and where.
 pub(crate) struct Call<'a> {
     pub(crate) client: Client,
@@ -152,12 +167,11 @@ impl Call<'_> {
     /// level's replicas. A count or an append does not, as in every client.
     pub(crate) async fn run(self, gateway: &Arc<Gateway>, words: Vec<Bytes>) -> Result<(Said, Level), CallError> {
         let (on_keys @ OnKeys { method, .. }, args) = on_one_key(words)?;
-        let is_linearizable =
-            matches!(method, Method::Write | Method::Append | Method::Merge | Method::Search | Method::Rewrite);
+        let is_linearizable = needs_consensus(method);
         if is_linearizable && method.writes() && self.name.is_some() {
             return Err(Error::invalid("this command takes no Idempotency-Key: sent again, it is applied again").into());
         }
-        let asked = self.bucket.level_in_force().await?;
+        let asked = self.bucket.level_in_force(&args[0]).await?;
         let level = if is_linearizable { Level::Linearizable } else { asked };
         let bucket = self.bucket.name().parse().expect("the bucket exists");
         let caller = Arc::new(Caller {

@@ -163,7 +163,7 @@ impl Caller {
                 let Ok(edit) = plan(args) else { return Box::pin(self.peek(step, key, args)).await };
                 let is_large =
                     check_commands(std::slice::from_ref(&edit.0)) == Err(Reason::Excess(Excess::CommandEntries));
-                if is_large && self.direct.as_ref().is_none_or(|direct| direct.name.is_none()) {
+                if is_large && !self.is_direct() {
                     return atomically().await;
                 }
                 return Box::pin(self.edit(key, edit)).await;
