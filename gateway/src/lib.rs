@@ -94,8 +94,8 @@ impl Listeners {
         join_all(refusing).await;
     }
 
-    /// Serves in the background until the node stops. A node without listeners still runs the commands of `quorate
-    /// call`.
+    /// Serves in the background until the node stops. A node without listeners still runs the commands of
+    /// `quorate call`.
     pub fn serve(self, node: &Running, harness: Harness) {
         let node = &node.local_node();
         for (door, all) in [("redis", &self.redis), ("http", &self.http)] {

@@ -11,13 +11,15 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_client::{
-    Bucket, Client, Command, Drafts, Error as ClientError, Inapplicable, Level, Outcome, Reason, Token,
+    Bucket, Client, Command, Drafts, Error as ClientError, Inapplicable, Level, NodeId, Operation, Outcome, Reason,
+    Subject, Token, Verb,
 };
 use quorate_protocol::Access;
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::failure::Failure;
+use quorate_protocol::api::since::TOO_OLD;
 use quorate_protocol::api::validate::check_commands;
-use quorate_rpc::kv::CommandRequest;
+use quorate_rpc::kv::{CommandRequest, Local};
 use quorate_server::{CommandRunner, ConnectionSlot};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -28,7 +30,6 @@ use crate::failure::{Kind, may_be_applied};
 use crate::idempotency::IdempotencyKey;
 use crate::redis::engine::{Caller, Direct, Gateway};
 use crate::redis::resp::{Error, Reply, SIBLINGS};
-use quorate_protocol::api::since::TOO_OLD;
 
 const NO_STEP: Error = Error::invalid("this command is no step on a collection, such as HSET, SREM or RPUSH");
 
@@ -143,6 +144,18 @@ fn refusal_or_failure(error: &ClientError) -> Result<CallError, Failure> {
     }
 }
 
+/// Reports an overloaded or stopping engine as a failure of its node, and not as a refusal of the command.
+fn engine_failure(error: Error, operation: Operation, coordinator: NodeId) -> CallError {
+    let (reason, outcome) = match error {
+        Error::Gateway(Kind::Overloaded, _) => (Reason::Overloaded, Outcome::NotApplied),
+        Error::Gateway(Kind::Unavailable, _) => (Reason::ShuttingDown, Outcome::NotApplied),
+        Error::Gateway(Kind::Unknown, _) => (Reason::ShuttingDown, Outcome::Unknown),
+        other => return other.into(),
+    };
+    let failure = Box::new(Failure { reason, outcome, replicas: Vec::new() });
+    CallError::Failed(ClientError::Failed { operation: Box::new(operation), coordinator, failure, outcome })
+}
+
 /// Whether a direct call's command is linearizable at any level.
 fn needs_consensus(method: Method) -> bool {
     matches!(method, Method::Write | Method::Append | Method::Merge | Method::Search | Method::Rewrite)
@@ -189,7 +202,12 @@ impl Call<'_> {
                 changed_at: Mutex::new(is_linearizable.then_some(level)),
             })),
         });
-        let reply = caller.run_one(on_keys, &args).await.answer?;
+        let reply = caller.run_one(on_keys, &args).await.answer.map_err(|error| {
+            let (subject, bucket) = (Subject::Key(args[0].clone()), Some(caller.bucket.name().to_owned()));
+            let verb = if method.writes() { Verb::Edit } else { Verb::Get };
+            let operation = Operation { verb, subject, bucket, level: Some(level), op: None, was_sent_before: false };
+            engine_failure(error, operation, gateway.node.id())
+        })?;
         let changed_at = caller.direct.as_ref().and_then(|direct| *direct.changed_at.lock());
         let waits = method.writes() && !matches!(method, Method::Add(_) | Method::Append);
         if waits && changed_at == Some(Level::Linearizable) && asked.needs_more_than_consensus() {
@@ -297,5 +315,21 @@ impl Serialize for Said {
 impl<'de> Deserialize<'de> for Said {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Self::deserialize(deserializer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::redis::resp::{SHUTTING_DOWN, SYNTAX};
+
+    #[test]
+    fn a_command_that_a_stopping_engine_drops_has_an_unknown_outcome() {
+        let subject = Subject::Key("k".into());
+        let operation =
+            Operation { verb: Verb::Edit, subject, bucket: None, level: None, op: None, was_sent_before: false };
+        let reported = |error| engine_failure(error, operation.clone(), NodeId(1));
+        assert!(matches!(reported(SHUTTING_DOWN), CallError::Failed(error) if may_be_applied(&error)));
+        assert!(matches!(reported(SYNTAX), CallError::Refused(_)));
     }
 }
