@@ -29,6 +29,7 @@ use crate::env::Page;
 use crate::repair::sync::poll::{PollRequest, Polled};
 use crate::service::bounded::BoundedRead;
 use crate::service::feed::replica::{ChangedKeys, ChangesRequest};
+use crate::service::read_many::Claims;
 use crate::service::scan::held::{DigestPage, HeldKey, HeldPage, Limit, PAGE_BYTES, Wanted};
 use crate::snapshot;
 use crate::transaction::commit::KeyResponse;
@@ -128,6 +129,8 @@ pub enum TaskRequest {
     ReadWithin(Box<BoundedRead>),
     /// Asks in which of these partitions the peer has nothing for a consumer of a feed.
     Quiet(Box<ChangesRequest>),
+    /// Asks which of these claims the peer's replica confirms.
+    Confirm(Claims),
 }
 
 /// A request about the pages of one key.
@@ -160,7 +163,11 @@ impl TaskRequest {
     /// request.
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
-        if let Self::Store(layout) = self { layout.version() } else { ProtocolVersion::OLDEST }
+        match self {
+            Self::Store(layout) => layout.version(),
+            Self::Confirm(_) => ProtocolVersion::V22,
+            _ => ProtocolVersion::OLDEST,
+        }
     }
 }
 
@@ -237,6 +244,8 @@ pub enum TaskResponse {
     Quiet(#[serde(deserialize_with = "at_most::<_, _, { SLOTS as usize }>")] Vec<PartitionId>),
     /// The keys of the requested range, if only digests are wanted.
     Digests(DigestPage),
+    /// Whether the replica confirms each claim.
+    Confirmed(#[serde(deserialize_with = "at_most::<_, _, CALLS_MAX>")] Vec<bool>),
 }
 
 impl TaskResponse {
@@ -282,7 +291,7 @@ impl TaskResponse {
             Self::Done | Self::Refused(_) | Self::Retire(_) | Self::Reached(_) | Self::Backlog(_) => 0,
             Self::View(view) => view.held.len() * size_of::<(Group, u64)>(),
             Self::ReadWithin(_, siblings) => siblings.as_ref().map_or(0, Siblings::bytes),
-            Self::Runs(_) | Self::Holds(_) | Self::Quiet(_) => 0,
+            Self::Runs(_) | Self::Holds(_) | Self::Quiet(_) | Self::Confirmed(_) => 0,
         }
     }
 }

@@ -5,7 +5,7 @@
 //! - [`ballot`] and [`state`]: the order of proposals, and what the replicas agree on;
 //! - [`dedup`] and [`confirmed`]: why a retry is not applied twice, and which operations a key may forget;
 //! - [`acceptor`], [`message`], [`replica`] and [`volatile`]: what one replica promises, accepts, answers and stores;
-//! - [`read`]: a linearizable read, in one round trip, or two with repair;
+//! - [`read`]: a linearizable read, in one round trip, or two with repair; [`claim`]: the same for many keys;
 //! - [`operation`] and [`proposer`]: all changes of the key, including its [votes](crate::transaction::votes).
 //!
 //! **The register** is the sequence of states that were *chosen*: accepted at one ballot by a majority of the replicas.
@@ -17,6 +17,7 @@
 pub mod acceptor;
 mod backoff;
 pub mod ballot;
+pub mod claim;
 pub mod confirmed;
 pub mod dedup;
 pub mod message;

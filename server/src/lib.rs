@@ -40,6 +40,7 @@ pub use metrics::redis::RedisMetrics;
 pub use net::http::{METRICS_MEDIA_TYPE, spawn_http};
 pub use quorate_node::admission::memory::Reservation;
 pub use quorate_node::message::GatewayInbox;
+pub use quorate_node::service::read_many::Useful;
 pub use quorate_node::service::{Draft, Newest};
 pub use running::Running;
 pub use server::{ServeError, ServeOptions, Surroundings, start};

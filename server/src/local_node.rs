@@ -16,6 +16,7 @@ use quorate_node::admission::quota;
 use quorate_node::env::Network as _;
 use quorate_node::message::{GatewayInbox, TaskRequest, TaskResponse};
 use quorate_node::service::guard::{self, Guard, Leaving, Need, NodeCall};
+use quorate_node::service::read_many::{Useful, read_many};
 use quorate_node::service::scan::listing;
 use quorate_node::service::{self, Draft, Newest};
 use quorate_protocol::BucketId;
@@ -256,6 +257,16 @@ impl LocalNode {
             guard.release(&payers, Leaving::Read(found.body.value().map_or(0, Bytes::len), 0)).await?;
             Ok(found)
         }))
+    }
+
+    /// See [`read_many`]. The caller checks rights, and has no quota.
+    pub fn read_many<'a>(
+        &'a self,
+        bucket: BucketId,
+        names: &'a [Bytes],
+        useful: Useful,
+    ) -> BoxFuture<'a, Vec<Option<Newest>>> {
+        Box::pin(read_many(&self.0.server.node, bucket, names, useful))
     }
 
     /// Reads a key into a draft. The caller checks rights.

@@ -18,6 +18,7 @@ pub mod guard;
 pub mod peer;
 mod query;
 mod read;
+pub mod read_many;
 pub(crate) mod relay;
 pub mod scan;
 mod transaction;

@@ -11,7 +11,7 @@ use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 
-use super::{bounded, feed, relay, scan};
+use super::{bounded, feed, read_many, relay, scan};
 use crate::admission::quota;
 use crate::env::Event;
 use crate::membership::{impairment, lag};
@@ -57,6 +57,9 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         TaskRequest::RangeTo(end, it) => scan::answer(node, it.with(end, None)).await,
         TaskRequest::RangeShare(bytes, end, it) => scan::answer(node, it.with(end, Some(bytes))).await,
         TaskRequest::ReadWithin(read) => Box::pin(bounded::answer(node, *read)).await,
+        TaskRequest::Confirm(claims) => {
+            Ok(TaskResponse::Confirmed(Box::pin(read_many::confirm(node, &claims, false)).await))
+        }
         TaskRequest::Sums(parts) => sync::sums(node, from, &parts).map(TaskResponse::Sums),
         TaskRequest::Keys(request) => sync::keys(node, request).await.map(TaskResponse::Keys),
         TaskRequest::Versions(bucket, key, after) => sync::versions(node, bucket, &key, after).await,

@@ -44,7 +44,10 @@ impl Message for Response<Unsent<PeerResponse>> {
         match self.message.as_ref().map(Unsent::answer) {
             Ok(PeerResponse::Replica(_) | PeerResponse::Forward(_))
             | Ok(PeerResponse::Ask((
-                TaskResponse::Replica(_) | TaskResponse::Range(_) | TaskResponse::Digests(_),
+                TaskResponse::Replica(_)
+                | TaskResponse::Range(_)
+                | TaskResponse::Digests(_)
+                | TaskResponse::Confirmed(_),
                 _,
             )))
             | Err(_) => MessageKind::Reply,

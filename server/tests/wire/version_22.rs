@@ -1,13 +1,17 @@
 //! What version 22 adds: blind versions, offered writes, and the attempts that a replica has stored.
 
+use quorate_node::message::{TaskRequest, TaskResponse};
+use quorate_node::service::read_many::Claims;
 use quorate_protocol::ids::Series;
 use quorate_protocol::membership::layout::LayoutChange;
-use quorate_protocol::paxos::{Expect, Function};
+use quorate_protocol::paxos::claim::Claim;
+use quorate_protocol::paxos::message::View;
+use quorate_protocol::paxos::{Ballot, Expect, Function};
 use quorate_protocol::quorum::announce::{Announcement, Offer, Recalled, StoredAttempts};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::transaction::votes::{Part, Update};
 use quorate_protocol::version::hlc::Hlc;
-use quorate_protocol::{Actor, Body, Context, Dot, KeyEpoch, ProtocolVersion, Siblings, Version};
+use quorate_protocol::{Actor, Body, BucketId, Context, Dot, KeyEpoch, Options, ProtocolVersion, Siblings, Version};
 use quorate_ring::{NodeId, RingEpoch};
 
 use super::{compare, key, layout, line, op};
@@ -38,6 +42,11 @@ fn the_bytes_of_version_22_are_frozen() {
     let expect = Some(Expect::Unapplied { op: op(), and: None });
     line(lines, "put with a receipt", &Part { expect, update: Some(Update::Blind(Body::Value(key()))) });
     line(lines, "count within a window", &Function::IncrementWithin(-3, Some(7)));
+    let view = View { accepted: Ballot::default(), decided: Ballot::default(), known: Default::default(), state: None };
+    let claims = Vec::from_iter(Claim::of(key(), view, Options::default()).map(|(claim, _)| claim));
+    let claims = Claims { keyspace: BucketId(2), epoch: RingEpoch(7), micros_left: 9, claims };
+    line(lines, "claims", &TaskRequest::Confirm(claims));
+    line(lines, "confirmed", &TaskResponse::Confirmed(vec![true, false]));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-22.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");

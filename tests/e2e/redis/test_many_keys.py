@@ -73,3 +73,14 @@ def test_a_transaction_brings_15_mib_with_the_least_memory():
         due = begin(redis, "MULTI", keys, value)
         assert redis.read()[1] == due
         assert values(redis, keys[::17]) == {value}
+
+
+def test_a_read_of_many_keys_sees_writes_that_its_node_has_missed(cluster):
+    keys, stale = names("missed:", 50), cluster.connect(DOOR, 3)
+    assert cluster.connect(DOOR)("MSET", *(word for key in keys for word in (key, "old"))) == "OK"
+    assert values(stale, keys) == {"old"}
+    with cluster.fault("partition n3|n1,n2"):
+        eventually(lambda: cluster.connect(DOOR)("SET", keys[7], "linearizable") == "OK")
+        cluster.cli("put", keys[8], "quorum", "--level", "quorum", "--via", "n1")
+        assert not isinstance(stale("MGET", *keys), list)
+    assert values(stale, keys) == {"old", "linearizable", "quorum"}

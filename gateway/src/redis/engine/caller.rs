@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use quorate_client::{Bucket, Client, Commit, Level, Reason, Sibling};
 use quorate_protocol::admission::users::{Principal, Right};
 use quorate_protocol::{BucketId, BucketName};
-use quorate_server::{Auditor, ConnectionSlot, LocalNode};
+use quorate_server::{Auditor, ConnectionSlot, LocalNode, Newest, Useful};
 use tokio::time::Instant;
 
 use super::{Cell, Gateway, newest};
@@ -176,6 +176,15 @@ impl Caller {
         let bucket = self.bucket_id(db);
         let (principal, shows_newest) = (&self.principal, self.shows_newest());
         DirectRead { principal, bucket, key, level: self.level, outlines: false, shows_newest }
+    }
+
+    /// Reads keys of database `db` at one moment, in one request. A key without an answer must be read alone, as must
+    /// all under a quota, which counts requests.
+    pub(crate) async fn read_many(&self, db: usize, keys: &[Bytes], useful: Useful) -> Vec<Option<Newest>> {
+        if self.has_quota() || keys.iter().any(|key| self.may(Right::Read, db, key).is_err()) {
+            return keys.iter().map(|_| None).collect();
+        }
+        self.gateway.node.read_many(self.bucket_id(db), keys, useful).await
     }
 
     /// The bucket, at the level for a scan. A scan at `linearizable` reads each key by itself. One at `quorum` does so

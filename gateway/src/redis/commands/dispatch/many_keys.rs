@@ -1,10 +1,11 @@
 //! Commands that do the same to each of several keys: `MSET`, `MGET`, `DEL` and `EXISTS`.
 //!
-//! **Promise.** At `linearizable` each is atomic, with as many keys as a command can name. There are two exceptions: a
-//! cluster whose upgrade is not finalised has only small transactions, and a full disk may take deletes but no votes.
+//! **Promise.** At `linearizable` each is atomic, with as many keys as a command can name. There is one exception: a
+//! full disk may take deletes but no votes.
 //!
-//! A command with few keys shares a workspace with other transactions. A command with more keys needs no workspace: its
-//! writes are blind, and its reads keep only their replies.
+//! A command that only reads first tries one read of all its keys. Otherwise a command with few keys shares a
+//! workspace with other transactions. A command with more keys needs no workspace: its writes are blind, and its reads
+//! keep only their replies.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -18,12 +19,12 @@ use quorate_protocol::api::validate::check_key;
 use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
 use quorate_protocol::paxos::Token;
 use quorate_protocol::transaction::bulk::Bulk;
-use quorate_server::each_poll_together;
+use quorate_server::{Newest, Useful, each_poll_together};
 use tokio::sync::SetOnce;
 
-use super::one_key::{OnKeys, Shape};
+use super::one_key::{Method, OnKeys, Shape};
 use crate::failure::Kind::Invalid;
-use crate::redis::engine::{AT_ONCE_MAX, CONFLICTS_MIN, Caller, Lock, in_bulk, read_version};
+use crate::redis::engine::{AT_ONCE_MAX, CONFLICTS_MIN, Caller, Cell, Lock, in_bulk, read_version};
 use crate::redis::resp::{Answer, Error, OK, REPLY_BYTES_MAX, Reply, TOO_LONG};
 
 /// The state of a key that a read has found.
@@ -53,6 +54,13 @@ impl Caller {
         if count == 1 || !self.is_linearizable() || is_refused {
             return self.run_key_by_key(command, args).await;
         }
+        if !command.method.writes()
+            && let Some(answers) = self
+                .read_together(args.iter().map(|key| (command, std::slice::from_ref(key))).collect(), REPLY_BYTES_MAX)
+                .await
+        {
+            return Ok(command.shape.join(answers.into_iter().collect::<Result<_, _>>()?));
+        }
         let is_full = |error: &Error| command.shape == Shape::Sum && command.method.writes() && error.is_disk_full();
         if count <= TRANSACTION_KEYS_MAX {
             match self.run_atomically(command, args.to_vec()).await {
@@ -69,6 +77,29 @@ impl Caller {
             answer => return answer,
         }
         self.run_key_by_key(command, args).await
+    }
+
+    /// Answers commands that each read one key, from one snapshot of their keys. Returns `None` if some key needs a
+    /// read of its own, or if the values have more than `bytes_max`.
+    pub(super) async fn read_together(
+        &self,
+        commands: Vec<(OnKeys, &[Bytes])>,
+        bytes_max: usize,
+    ) -> Option<Vec<Answer>> {
+        let key = |(command, args): (OnKeys, &[Bytes])| {
+            matches!(command.method, Method::Read | Method::Peek).then(|| args[0].clone())
+        };
+        let keys: Vec<_> = commands.iter().copied().map(key).collect::<Option<_>>()?;
+        let found = self.read_many(self.db, &keys, Useful::All).await;
+        let (now_ms, mut bytes) = (self.gateway.node.now_ms(), 0);
+        let answer = |((command, args), found): ((OnKeys, &[Bytes]), Option<Newest>)| {
+            let mut cell = Cell::new(found.filter(|it| it.values <= 1)?.body, now_ms);
+            let answer = (command.step)(&mut cell, &args[1..]);
+            bytes += answer.as_ref().map_or(0, Reply::bytes);
+            // With a trial, the command has asked for entries that were not read.
+            (cell.trial.is_none() && bytes <= bytes_max).then_some(answer)
+        };
+        commands.into_iter().zip(found).map(answer).collect()
     }
 
     /// Sets the given pairs of key and value, or deletes the given keys, in one commit.

@@ -5,6 +5,7 @@
 //!
 //! **Rules.**
 //! - *Upon consecutive `SET`s, `INCR`s or pushes of one key*: *fold* them into one command, at any level.
+//! - *Upon several reads*, at `linearizable`: answer them from one read of all their keys, if that is possible.
 //! - *Upon several other commands*, at `linearizable`, or at `quorum` on one key: run them in one transaction.
 //! - *Upon a fold that is refused, or a transaction that is not applied*: run those commands one by one.
 //! - *Upon an unknown outcome*: each command that would change its key reports the operation id of the shared request.
@@ -38,7 +39,7 @@ use crate::redis::resp::{Answer, Error, Reply, TOO_LONG};
 const BATCH_MAX: usize = SMALL_TRANSACTION_KEYS_MAX;
 
 /// The fewest commands for which a transaction is faster than one command after the other.
-const SHARED_MIN: usize = 4;
+const SHARED_MIN: usize = 3;
 
 /// The memory for the answers of the commands that run together.
 const ANSWERS_BYTES_MAX: usize = 8 << 20;
@@ -257,6 +258,13 @@ impl Caller {
     async fn run_together(self: &Arc<Self>, commands: &mut [&mut Piped], sharing: Sharing) -> Option<Vec<Answer>> {
         let (folds, (count, pays)) = (sharing.folds(commands), sharing.transaction(commands));
         if count > folds.len() {
+            let reads = Vec::from_iter(commands[..count].iter().map(|piped| (piped.on_keys, &piped.args[..])));
+            if count > 1
+                && sharing.is_linearizable
+                && let Some(answers) = self.read_together(reads, ANSWERS_BYTES_MAX).await
+            {
+                return Some(answers);
+            }
             if pays && let Some(answers) = self.run_shared(&mut commands[..count], sharing.now_ms).await {
                 return Some(answers);
             }

@@ -11,6 +11,7 @@ use quorate_protocol::limits::{SMALL_TRANSACTION_KEYS_MAX, TRANSACTION_VALUES_BY
 use quorate_protocol::paxos;
 use quorate_protocol::transaction::bulk::{Bulk, PIECE_ENTRIES_MAX};
 use quorate_protocol::transaction::votes::KeyName;
+use quorate_server::Useful;
 
 use super::{Copy, Name, Workspace, read};
 use crate::Bug;
@@ -27,6 +28,9 @@ const LARGE_DEADLINE: Duration = Duration::from_secs(30);
 /// The most keys of a plain transaction. A transaction of more keys is a bulk transaction, whose extra round costs less
 /// than all names in each vote.
 const PLAIN_KEYS_MAX: usize = SMALL_TRANSACTION_KEYS_MAX;
+
+/// The most keys whose second read shares one request.
+const CHECKED_MAX: usize = 2_048;
 
 /// The time that the deadline of a bulk transaction allows for each key and for each entry.
 const KEY_MS: u64 = 10;
@@ -68,8 +72,20 @@ impl Workspace {
     /// Checks that the workspace's keys and ranges are still as they were read. The workspace is empty afterwards.
     pub(crate) async fn validate(&mut self) -> Result<(), Error> {
         let (caller, copies) = (&self.caller()?, std::mem::take(&mut self.copies));
-        let checks = copies.iter().filter_map(|(name, copy)| Some(check(caller, name, copy.token?)));
-        let mut checks = Vec::from_iter(checks);
+        let read = Vec::from_iter(copies.iter().filter_map(|(name, copy)| Some((name, copy.token?))));
+        let mut checks = Vec::new();
+        for of_bucket in read.chunk_by(|(one, _), (other, _)| one.0 == other.0).flat_map(|it| it.chunks(CHECKED_MAX)) {
+            let keys = Vec::from_iter(of_bucket.iter().map(|((_, key), _)| key.clone()));
+            let found =
+                if read.len() > 1 { caller.read_many(of_bucket[0].0.0, &keys, Useful::Each).await } else { vec![None] };
+            for ((name, token), found) in of_bucket.iter().zip(found) {
+                match found {
+                    Some(found) if found.token.map(Token::from) != Some(*token) => return Err(Error::Contended),
+                    Some(_) => {}
+                    None => checks.push(check(caller, name, *token)),
+                }
+            }
+        }
         match checks.len() {
             1 => checks.remove(0).await?,
             _ => iter(checks).buffer_unordered(AT_ONCE_MAX).try_collect().await?,
