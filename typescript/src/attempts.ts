@@ -78,7 +78,8 @@ export class Attempts {
     const attempt: Attempt = { url, greeting, id, end };
     try {
       const answer = await this.#send(attempt);
-      this.unknown = undefined;
+      const isOnlyCopy = !this.unknown && !attempt.isLost && !attempt.isMisdirected && !attempt.isEverywhere;
+      this.unknown = this.call.isSettledBy?.(answer, id.text, isOnlyCopy) === false ? id : undefined;
       return answer;
     } catch (thrown) {
       const error = failure(url, thrown);
@@ -139,7 +140,7 @@ export class Attempts {
 }
 
 /** The request itself is wrong, or its user may not make it. */
-function isForEveryCopy({ status, denied, retryable }: Problem): boolean {
+export function isForEveryCopy({ status, denied, retryable }: Problem): boolean {
   return !retryable && (Boolean(denied) || [400, 401, 403, 404, 413, 422].includes(status));
 }
 

@@ -1,12 +1,15 @@
 // Batches: many keys at once, each with an outcome of its own.
-import type { Outcomes } from "./api.js";
-import { BatchError, QuorateError } from "./errors.js";
+import type { Outcomes, Problem } from "./api.js";
+import { isForEveryCopy } from "./attempts.js";
+import { BatchError, NotApplied, OutcomeUnknown, QuorateError } from "./errors.js";
 import type { Keys, Written } from "./keys.js";
+import type { Answer } from "./nodes.js";
 import type { CallOptions, ValueOptions } from "./options.js";
 import { type Data, type Read, readOf, toBase64 } from "./read.js";
 import type { Retries } from "./retry.js";
 
 const KEYS_PER_REQUEST = 128;
+const BYTES_PER_REQUEST = 256 << 10;
 const AT_ONCE = 64;
 
 /** A key that its request has not answered is read by itself, with retries. */
@@ -38,12 +41,60 @@ export async function readEach<V>(bucket: Keys<never, V>, keys: Data[], options:
   return allOf(results);
 }
 
-/** Each put is a request of its own, because only that has an operation id. Those of one key keep their order. */
-export async function putMany(
-  bucket: Keys,
-  pairs: (readonly [Data, Data])[],
-  options: CallOptions & ValueOptions,
-): Promise<Written[]> {
+type Pair = readonly [Data, Uint8Array];
+type PutOptions = CallOptions & ValueOptions;
+
+/** The puts of a request share its operation id. Those of one key go into different requests, in their order. */
+export async function putMany(retries: Retries, bucket: Keys, pairs: Pair[], options: PutOptions): Promise<Written[]> {
+  const results: (Written | QuorateError)[] = [];
+  while (results.length < pairs.length) {
+    const [some, names] = [[] as Pair[], new Set<string>()];
+    let bytes = 0;
+    for (const pair of pairs.slice(results.length, results.length + KEYS_PER_REQUEST)) {
+      bytes += pair[1].length;
+      if (names.size === names.add(toBase64(pair[0])).size || (some.length > 0 && bytes > BYTES_PER_REQUEST)) break;
+      some.push(pair);
+    }
+    results.push(...(await putTogether(retries, bucket, some, options)));
+  }
+  return allOf(results);
+}
+
+/** A put that its request has not stored goes on alone: under the request's id, if it may have been applied. */
+async function putTogether(retries: Retries, bucket: Keys, pairs: Pair[], options: PutOptions) {
+  const { level, timeoutMs, signal, ttlMs, contentType } = options;
+  const alone = ([key, value]: Pair, operation?: string) =>
+    bucket.put(key, value, { ...options, operation }).catch(kept);
+  if (pairs.length === 1) return Promise.all(pairs.map((pair) => alone(pair)));
+  const ttl = ttlMs === undefined ? ttlMs : `${ttlMs}ms`;
+  const shared = { op: "put", bucket: bucket.name, content_type: contentType, ttl };
+  const operations = pairs.map(([key, it]) => ({ ...shared, key_base64: toBase64(key), value_base64: toBase64(it) }));
+  let [found, ids]: [Outcomes["results"], (string | undefined)[]] = [[], []];
+  const isSettledBy = (answer: Answer, operation: string, isOnlyCopy: boolean) => {
+    found = answer.json<Outcomes>().results;
+    const isKnown = (it?: Problem | null) =>
+      !it || (it.outcome === "not_applied" && (isOnlyCopy || isForEveryCopy(it)));
+    ids = found.map(({ problem }) => (isKnown(problem) ? undefined : operation));
+    return ids.every((id) => id === undefined);
+  };
+  const request = { path: "/v1/batch", headers: { "quorate-level": level }, timeoutMs, signal, isSettledBy };
+  try {
+    await retries.send({ kind: "write", method: "POST", ...request, body: JSON.stringify({ operations }) });
+  } catch (thrown) {
+    const error = kept(thrown);
+    // A refusal may be due to one pair, or to a node of 0.1.3, which takes no id for a batch.
+    if (error instanceof NotApplied && error.retryable) return pairs.map(() => error);
+    ids = pairs.map(() => (error instanceof OutcomeUnknown ? error.operation : undefined));
+  }
+  const results = pairs.map((pair, index) => {
+    const it = found[index];
+    return it && !it.problem ? { context: it.context ?? "", token: it.token ?? undefined } : alone(pair, ids[index]);
+  });
+  return Promise.all(results);
+}
+
+/** Each put is a request of its own, which can carry a session or a fence. Those of one key keep their order. */
+export async function putEach(bucket: Keys, pairs: Pair[], options: PutOptions): Promise<Written[]> {
   const [results, left] = [new Array<Written | QuorateError>(pairs.length), pairs.entries()];
   const [names, last] = [pairs.map(([key]) => toBase64(key)), new Map<string | undefined, Promise<unknown>>()];
   const work = async () => {

@@ -2,7 +2,7 @@
 import type { Applied, Previewed, ReceiptKey, Step, StepResult, Transaction, Words } from "./api.js";
 import { anything, boolean, callback, check, data, duration, each, fields, guard, isRecord } from "./arguments.js";
 import { number, pairs, rule, text, whole } from "./arguments.js";
-import { putMany, readEach, readMany } from "./batch.js";
+import { putEach, putMany, readEach, readMany } from "./batch.js";
 import { type Pairs, listOf } from "./collections.js";
 import { NotApplied, OutcomeUnknown, withoutRetry } from "./errors.js";
 import { FEED_OPTIONS, type FeedOptions, type FeedPage, pages } from "./feed.js";
@@ -103,7 +103,10 @@ export class Bucket<In = Data, Out = string> extends Keys<In, Out> {
     const { encode, contentType } = this.format;
     const encoded = listOf(pairs, anything).map(([key, value]) => [key, encode(value)] as const);
     const typed = { ...options, contentType: options.contentType ?? contentType };
-    return putMany(this.#handle(this.name, TEXT), encoded, typed);
+    const [bucket, { level, timeoutMs, fence }] = [this.#handle(this.name, TEXT), this.#completed(options)];
+    const goesAlone = this.defaults.session || fence !== undefined || level === "linearizable";
+    if (goesAlone) return putEach(bucket, encoded, typed);
+    return putMany(this.retries, bucket, encoded, { ...typed, level, timeoutMs });
   }
 
   /** Reads the keys that begin with `prefix`, in byte order. It is no snapshot. */

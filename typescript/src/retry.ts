@@ -40,6 +40,11 @@ export interface Call extends Request {
   idempotencyKey?: string;
   /** Of a `change` that names no level: it is a `merge` if the commands of this bucket merge. */
   mayMergeIn?: string;
+  /**
+   * Of a `write` of many keys: gets the answer, the id of its attempt, and whether no other attempt or copy can have
+   * had an effect. Returns whether the outcome of each key is known.
+   */
+  isSettledBy?: (answer: Answer, operation: string, isOnlyCopy: boolean) => boolean;
 }
 
 export class Retries {

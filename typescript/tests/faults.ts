@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client, LockTaken, NotApplied, OutcomeUnknown, QuorateError, Session } from "quorate";
+import { BatchError, Client, LockTaken, NotApplied, OutcomeUnknown, QuorateError, Session } from "quorate";
 import { Cluster, ClusterError } from "quorate/testing";
 
 const cluster = await Cluster.start();
@@ -132,4 +132,23 @@ test("the cluster kills and pauses nodes, and a merging push outlives a restart"
   assert.match(await cluster.run("get", "faulty"), /2/);
   await assert.rejects(cluster.kill("n9"), ClusterError);
   await assert.rejects(Cluster.start({ binary: "/nonexistent/quorate" }), ClusterError);
+});
+
+test("putMany shares requests, keeps the order of a key, and survives a lost answer or a refusal", async () => {
+  const sent: string[] = [];
+  const through = async (url: string, init: RequestInit) => {
+    const answer = await fetch(url, init);
+    if (!url.endsWith("/v1/clients") && sent.push(new URL(url).pathname) === 1) throw new TypeError("fetch failed");
+    return answer;
+  };
+  const client = cluster.client({ ...patient, attemptTimeoutMs: 2_000, fetch: through });
+  const keys = Array.from({ length: 100 }, (_, index) => `many:${index}`);
+  await healed();
+  await client.putMany([...keys.map((key) => [key, "old"] as const), ["many:0", "new"], ["many:1", "new"]]);
+  assert(sent.filter((path) => path === "/v1/batch").length >= 3);
+  const found = (await kv.readMany(keys)).map((read) => read.value);
+  assert.deepEqual(found, ["new", "new", ...keys.slice(2).map(() => "old")]);
+  const failed = await client.putMany({ "many:good": "x", ["k".repeat(2_000)]: "x" }).catch((error) => error);
+  assert(failed instanceof BatchError && failed.results[1] instanceof NotApplied);
+  assert.equal((await kv.get("many:good")).value, "x");
 });

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
-use quorate_client::{Body, Bucket, Level, Scan};
+use quorate_client::{Body, Bucket, Level, OpId, Scan};
 use quorate_protocol::bounded::at_most;
 use quorate_server::Unread;
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,8 @@ use utoipa::ToSchema;
 use super::json::{GivenValue, Item, StoredValue, one_of, only_if, present};
 use super::kv::{WriteOptions, expected, ttl_of};
 use super::problem::Problem;
-use super::request::{ApiRequest, DEADLINE, Decoded, LEVEL, Named, parsed};
+use super::request::{ApiRequest, Attempted, DEADLINE, Decoded, IDEMPOTENCY_KEY, LEVEL, Named, parsed};
+use crate::idempotency::IdempotencyKey;
 
 /// Most keys of a page, and most operations of a batch.
 const KEYS_MAX: usize = 1_000;
@@ -31,7 +32,7 @@ const PAGE_BYTES: usize = 1 << 20;
 const BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// Operations of a batch that run at a time.
-const AT_ONCE_MAX: usize = 16;
+const AT_ONCE_MAX: usize = 128;
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct Page {
@@ -161,15 +162,22 @@ struct Outcome {
 ///
 /// This is no transaction: each operation has an outcome of its own. Those on one key run in their order, others side
 /// by side. If one is not well formed, none runs.
-#[utoipa::path(post, path = "/v1/batch", tag = "Keys", params(Named, Decoded), request_body = Batch,
+#[utoipa::path(post, path = "/v1/batch", tag = "Keys", request_body = Batch,
+    params(Named, Decoded, Attempted,
+        ("Idempotency-Key" = Option<String>, Header, nullable = false, pattern = r"^[0-9a-f]+(\.[0-9]+){3}$",
+            description = "An operation id, for a batch that only puts or deletes, and names each key once. Each write \
+                           takes the id as its own, so the batch or any single write can be sent again under it.")),
     responses((status = 200, description = "What became of each.", body = Outcomes)))]
 pub(super) async fn batch(request: ApiRequest, body: axum::body::Body) -> Result<Json<Outcomes>, Problem> {
     let (Batch { operations }, _held) = request.json(body, BATCH_BYTES_MAX).await?;
-    request.head.takes(&["json", LEVEL, DEADLINE])?;
+    request.head.takes(&["json", LEVEL, DEADLINE, IDEMPOTENCY_KEY])?;
     request.head.named()?;
     request.time_left()?;
     let wants_json = request.head.wants_json()?;
     let mut left = operations.into_iter().map(Operation::check).collect::<Result<Vec<_>, Problem>>()?;
+    if let Some(op) = request.head.header::<OpId>("idempotency-key")? {
+        name_writes(&request, &mut left, op)?;
+    }
     let (mut results, held) = (Vec::new(), Mutex::new(request.caller.visit.hold(0)));
     while !left.is_empty() {
         yield_now().await;
@@ -179,6 +187,21 @@ pub(super) async fn batch(request: ApiRequest, body: axum::body::Body) -> Result
         results.extend(join_all(wave).await.into_iter().map(|it| Outcome { item: it.item.decoded(wants_json), ..it }));
     }
     Ok(Json(Outcomes { results }))
+}
+
+/// Gives each write of a batch the batch's operation id. A key remembers ids by itself, so one id serves all keys.
+fn name_writes(request: &ApiRequest, operations: &mut [Checked], op: OpId) -> Result<(), Problem> {
+    let (name, mut keys) = (IdempotencyKey::of(op).counted(request.head.attempted()?.attempt), HashSet::new());
+    for Checked { bucket, key, level, write } in operations {
+        let Some((_, options)) = write.as_mut().filter(|_| keys.insert((bucket.clone(), key.clone()))) else {
+            return Err(Problem::invalid(
+                "with Idempotency-Key, a batch only puts or deletes, and names each key once",
+            ));
+        };
+        let level = level.map_or_else(|| request.level_in(bucket), |level| Ok(level.base()))?;
+        options.op = Some(if options.expect.is_some() { name } else { name.at(level) });
+    }
+    Ok(())
 }
 
 impl Operation {

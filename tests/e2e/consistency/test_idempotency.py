@@ -316,3 +316,23 @@ def test_receipts_move_with_their_keys_and_come_back_from_a_backup(tmp_path: Pat
     with Nodes(new, "new", tls=False) as restored:
         restored.run("backup", "restore", "../backups")
         assert (sell(restored, 1), value(restored, "sold:0")) == ([{1}, True], "1")
+
+
+@pytest.mark.parametrize("level", ["quorum", "linearizable"])
+def test_the_writes_of_a_batch_take_its_operation_id(nodes, level):
+    def batch(*keys, op="put"):
+        given = {"value": "first"} if op == "put" else {}
+        return "POST", f"batch?level={level}", {"operations": [{"op": op, "key": level + it, **given} for it in keys]}
+
+    greeting = nodes.http("POST", "/v1/clients").json()
+    operation = f"{greeting['client']}.0.2.{greeting['now_ms']}"
+    assert "names each key once" in send(nodes, batch("a", "a"), operation).text
+    assert "only puts or deletes" in send(nodes, batch("a", op="get"), operation).text
+    assert send(nodes, batch("a"), "no id").status_code == 400
+    for attempt, node in ("1", 1), ("2", 2):
+        results = send(nodes, batch("a", "b"), operation, node, Quorate_Attempt=attempt).json()["results"]
+        assert [it["status"] for it in results] == [204, 204]
+        if level == "linearizable" and attempt == "1":
+            nodes.run("put", f"{level}a", "later", "--level", level)
+    assert value(nodes, f"{level}a") == ("later" if level == "linearizable" else "first")
+    assert value(nodes, f"{level}b") == "first"
