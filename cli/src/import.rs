@@ -29,7 +29,6 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::key::Problem;
 use self::report::Report;
 use self::source::{Server, Source};
 use self::survey::{Shard, Survey};
@@ -39,8 +38,11 @@ use crate::bulk::put::Putter;
 use crate::error::CliError;
 use crate::error::exit::Exit;
 
-/// Most keys that wait for one worker.
-const QUEUE_MAX: usize = 1_024;
+/// Most groups of keys that wait for one worker.
+const QUEUE_MAX: usize = 32;
+
+/// Most keys that a worker takes at a time.
+const GROUP_MAX: usize = 64;
 
 /// Copy a Redis or Valkey database.
 ///
@@ -74,7 +76,7 @@ pub(crate) struct Import {
     #[command(flatten)]
     tls: tls::SourceTls,
 
-    /// How many keys are copied at a time. Each takes a connection to the source.
+    /// How many connections read the source. Each copies one key at a time, or up to 64 small strings.
     #[arg(long, value_name = "COUNT", default_value_t = 24, value_parser = clap::value_parser!(u16).range(1..=256))]
     concurrency: u16,
 
@@ -173,19 +175,19 @@ pub(crate) async fn run(command: Import, globals: &Globals) -> Result<Exit, CliE
 
 fn passes(target: &Target, source: &mut Source<'_>, concurrency: u16) -> Result<(), CliError> {
     let mut workers: Vec<_> = (0..concurrency).map(|_| Source::new(source.server)).collect();
-    let all = [("keys copied", Target::copy as Work), ("keys verified", Target::verify)];
+    let all = [("keys copied", Target::copy_all as Work), ("keys verified", Target::verify_all)];
     for (what, work) in all.into_iter().take(if target.is_dry_run { 1 } else { 2 }) {
         target.report.begin(what, Some(target.survey.keys));
         let mut cursor = Some(Bytes::from("0"));
         pass(target, &mut workers, work, &mut || Ok(source.next_keys(&mut cursor)?))?;
     }
     target.report.begin("keys of the bucket checked", None);
-    let mut keys = target.bucket.keys().stream();
-    let mut next = || Ok(target.runtime.block_on(keys.try_next())?.map(|key| vec![key]));
-    pass(target, &mut workers, Target::check_origin, &mut next)
+    let mut keys = target.bucket.keys().stream().try_chunks(8 * GROUP_MAX);
+    let mut next = || Ok(target.runtime.block_on(keys.try_next()).map_err(|failed| failed.1)?);
+    pass(target, &mut workers, Target::check_origins, &mut next)
 }
 
-type Work = fn(&Target, &mut Source<'_>, &[u8]) -> Result<(), Problem>;
+type Work = fn(&Target, &mut Source<'_>, &[Bytes]) -> Result<(), CliError>;
 
 /// Does the work on all keys, or until the first failure.
 fn pass(
@@ -198,23 +200,28 @@ fn pass(
     std::thread::scope(|scope| {
         let (mut queues, failure) = (Vec::new(), &failure);
         for source in workers {
-            let (queue, keys) = sync_channel::<Bytes>(QUEUE_MAX);
+            let (queue, groups) = sync_channel::<Vec<Bytes>>(QUEUE_MAX);
             queues.push(queue);
             scope.spawn(move || {
                 let _runtime = target.runtime.enter();
-                for key in keys.iter().take_while(|_| failure.get().is_none()) {
-                    if let Err(error) = target.report.finish_key(&key, work(target, source, &key)) {
+                for keys in groups.iter().take_while(|_| failure.get().is_none()) {
+                    if let Err(error) = work(target, source, &keys) {
                         let _first_counts = failure.set(error);
                     }
                 }
             });
         }
         while failure.get().is_none()
-            && let Some(keys) = next()?
+            && let Some(mut keys) = next()?
         {
             // `SCAN` may repeat a key, and two workers must not write it at once.
-            for key in keys {
-                let _has_failed = queues[xxh3_64(&key) as usize % queues.len()].send(key);
+            let worker_of = |key: &Bytes| xxh3_64(key) as usize % queues.len();
+            keys.sort_by_cached_key(|key| (worker_of(key), key.clone()));
+            keys.dedup_by(|key, before| key == before && !key.is_empty());
+            for group in
+                keys.chunk_by(|one, other| worker_of(one) == worker_of(other)).flat_map(|it| it.chunks(GROUP_MAX))
+            {
+                let _has_failed = queues[worker_of(&group[0])].send(group.to_vec());
             }
         }
         Ok::<_, CliError>(())

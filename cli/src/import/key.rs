@@ -15,6 +15,9 @@ use crate::error::CliError;
 const FIRST_PAGE_ENTRIES: usize = 128;
 const PAGE_BYTES: usize = 512 << 10;
 
+/// The longest string that is read together with others.
+const SMALL_BYTES_MAX: usize = 4 << 10;
+
 /// Why a key is not in the bucket as it is in the source.
 pub(super) enum Problem {
     /// The key cannot be imported. The fields are a reason code for programs, and a text for people.
@@ -88,10 +91,9 @@ impl Key {
         if check_key(name).is_err() {
             return Err(Problem::NotTaken("key", format!("a key has 1 to {KEY_BYTES_MAX} bytes")));
         }
-        let ask_expiry: &[u8] = if survey.tells_expiry { b"PEXPIRETIME" } else { b"PTTL" };
-        let [its_type, expiry] = source.pipeline([&[b"TYPE", name], &[ask_expiry, name]])?;
+        let [its_type, expiry] = source.pipeline([&[b"TYPE", name], &[ask_expiry(survey), name]])?;
         let (its_type, expiry) = (text(its_type)?, number(expiry)?);
-        let expires_ms = u64::try_from(expiry).ok().map(|ms| if survey.tells_expiry { ms } else { now_ms() + ms });
+        let expires_ms = expires_ms(survey, expiry, now_ms);
         let mut collection = |kind, length: &[u8]| -> Result<_, Problem> {
             let len = number(source.ask(&[length, name])?)?.unsigned_abs();
             Ok((len > 0).then(|| Content::Collection(Pages::new(kind, len))))
@@ -115,6 +117,40 @@ impl Key {
         };
         Ok(content.map(|content| Self { content, expires_ms }))
     }
+
+    /// Reads those of the keys that hold small strings, in one round trip. The others must be [opened](Self::open).
+    pub(super) fn small_strings(
+        source: &mut Source<'_>,
+        survey: &Survey,
+        names: &[Bytes],
+        now_ms: impl Fn() -> u64,
+    ) -> Result<Vec<Option<Self>>, SourceError> {
+        let last = SMALL_BYTES_MAX.to_string();
+        let words = Vec::from_iter(
+            names.iter().map(|name| ([ask_expiry(survey), name], [b"GETRANGE", &name[..], b"0", last.as_bytes()])),
+        );
+        let replies = source.ask_all(&Vec::from_iter(words.iter().flat_map(|(expiry, value)| [&expiry[..], value])))?;
+        let small = |(name, replies): (&Bytes, &[Value; 2])| match replies {
+            // A key that is gone reads as an empty string.
+            [Value::Number(expiry @ -1..), Value::Bytes(value)]
+                if (1..=SMALL_BYTES_MAX).contains(&value.len()) && check_key(name).is_ok() =>
+            {
+                Some(Self { content: Content::String(value.clone()), expires_ms: expires_ms(survey, *expiry, &now_ms) })
+            }
+            _ => None,
+        };
+        Ok(names.iter().zip(replies.as_chunks().0).map(small).collect())
+    }
+}
+
+/// The command that asks the source for a key's expiry.
+fn ask_expiry(survey: &Survey) -> &'static [u8] {
+    if survey.tells_expiry { b"PEXPIRETIME" } else { b"PTTL" }
+}
+
+/// The expiry time that the reply to [`ask_expiry`] stands for.
+fn expires_ms(survey: &Survey, reply: i64, now_ms: impl Fn() -> u64) -> Option<u64> {
+    u64::try_from(reply).ok().map(|ms| if survey.tells_expiry { ms } else { now_ms() + ms })
 }
 
 impl Pages {

@@ -135,7 +135,8 @@ impl Server {
             _ => SourceError::Unreachable { server: self.to_string(), source },
         };
         let mut link = self.dial().map_err(failed)?;
-        let mut ask = |words: &[&[u8]]| exchange(&mut link, [words]).map(|[reply]| reply).map_err(failed);
+        let mut ask =
+            |words: &[&[u8]]| exchange(&mut link, &[words]).map(|mut replies| replies.remove(0)).map_err(failed);
         let login =
             Vec::from_iter([&b"AUTH"[..], &self.url.user, &self.url.password].into_iter().filter(|it| !it.is_empty()));
         if login.len() > 1
@@ -181,6 +182,11 @@ impl<'a> Source<'a> {
     }
 
     pub(super) fn pipeline<const N: usize>(&mut self, commands: [&[&[u8]]; N]) -> Result<[Value; N], SourceError> {
+        Ok(self.ask_all(&commands)?.try_into().expect("each command has a reply"))
+    }
+
+    /// Sends commands together, and returns a reply for each.
+    pub(super) fn ask_all(&mut self, commands: &[&[&[u8]]]) -> Result<Vec<Value>, SourceError> {
         match self.link.as_mut().map(|link| exchange(link, commands)) {
             Some(Ok(replies)) => Ok(replies),
             Some(Err(error)) if error.kind() == ErrorKind::TimedOut => Err(error),
@@ -199,12 +205,11 @@ impl<'a> Source<'a> {
     }
 }
 
-fn exchange<const N: usize>(link: &mut Link, commands: [&[&[u8]]; N]) -> io::Result<[Value; N]> {
-    let (mut out, mut replies) = (BytesMut::new(), [const { Value::Nil }; N]);
+fn exchange(link: &mut Link, commands: &[&[&[u8]]]) -> io::Result<Vec<Value>> {
+    let mut out = BytesMut::new();
     commands.iter().for_each(|words| encode_command(words, &mut out));
     let sent = link.get_mut().write_all(&out).and_then(|()| link.get_mut().flush());
-    let read = sent.and_then(|()| replies.iter_mut().try_for_each(|reply| read_reply(link).map(|it| *reply = it)));
-    read.map(|()| replies).map_err(|error| match error.kind() {
+    sent.and_then(|()| commands.iter().map(|_| read_reply(link)).collect()).map_err(|error| match error.kind() {
         ErrorKind::WouldBlock => ErrorKind::TimedOut.into(),
         ErrorKind::UnexpectedEof => io::Error::other("it has closed the connection"),
         _ => error,

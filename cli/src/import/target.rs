@@ -2,7 +2,9 @@
 
 use std::time::{Instant, UNIX_EPOCH};
 
-use quorate_client::{Answered, Body, Bucket, Collection, Inapplicable, Kind, Level, Reason, Sibling};
+use bytes::Bytes;
+use futures::future::{join_all, try_join_all};
+use quorate_client::{Answered, Body, Bucket, Collection, Inapplicable, Kind, Level, Read, Reason, Sibling};
 use quorate_gateway::import::Value;
 use quorate_protocol::api::collection::query::{Answer, Query, Select, Step};
 use quorate_protocol::api::validate::check_key;
@@ -15,6 +17,7 @@ use super::source::{Source, number};
 use super::survey::Survey;
 use crate::bulk::pieces::split;
 use crate::bulk::put::{Failed, Putter};
+use crate::error::CliError;
 
 /// How much two clocks may differ, and two moments that were each computed from a time to live.
 const SLACK_MS: u64 = 2_000;
@@ -28,6 +31,9 @@ pub(super) struct Target {
     pub(super) survey: Survey,
     pub(super) report: Report,
 }
+
+/// A key of the source, and what the bucket holds under its name.
+type Opened = (Key, Read);
 
 /// The result of comparing one key of the source with its copy.
 #[derive(Default)]
@@ -53,8 +59,54 @@ impl From<Failed> for Problem {
 const REFUSED: &str = "refused";
 
 impl Target {
+    /// Copies keys. The writes of small strings run together, so that they share messages and syncs.
+    pub(super) fn copy_all(&self, source: &mut Source<'_>, names: &[Bytes]) -> Result<(), CliError> {
+        let mut writes = Vec::new();
+        for (name, opened) in names.iter().zip(self.open_small(source, names)?) {
+            match opened {
+                Some(opened) => match self.wanted(source, name, opened) {
+                    Ok(Some((Key { content: Content::String(value), expires_ms }, exists))) => {
+                        writes.push(async move { (name, self.copy_string(name, value, expires_ms, exists).await) });
+                    }
+                    unwanted => self.report.finish_key(name, unwanted.map(drop))?,
+                },
+                None => self.report.finish_key(name, self.copy(source, name))?,
+            }
+        }
+        let written = self.runtime.block_on(join_all(writes));
+        written.into_iter().try_for_each(|(name, result)| self.report.finish_key(name, result))
+    }
+
+    pub(super) fn verify_all(&self, source: &mut Source<'_>, names: &[Bytes]) -> Result<(), CliError> {
+        let mut all = names.iter().zip(self.open_small(source, names)?);
+        all.try_for_each(|(name, opened)| self.report.finish_key(name, self.verify(source, name, opened)))
+    }
+
+    /// Deals with the keys of the bucket that the source lacks.
+    pub(super) fn check_origins(&self, source: &mut Source<'_>, names: &[Bytes]) -> Result<(), CliError> {
+        let words = Vec::from_iter(names.iter().map(|name| [b"EXISTS", &name[..]]));
+        let mut all = names.iter().zip(source.ask_all(&Vec::from_iter(words.iter().map(|it| &it[..])))?);
+        all.try_for_each(|(name, exists)| self.report.finish_key(name, self.check_origin(name, exists)))
+    }
+
+    /// Reads the small strings among the keys from the source, and then from the bucket.
+    fn open_small(&self, source: &mut Source<'_>, names: &[Bytes]) -> Result<Vec<Option<Opened>>, CliError> {
+        let keys = Key::small_strings(source, &self.survey, names, || self.now_ms())?;
+        let open = async |(name, key): (&Bytes, Option<Key>)| match key {
+            Some(key) => self.query(name, None).await.map(|held| Some((key, held.read))),
+            None => Ok(None),
+        };
+        Ok(self.runtime.block_on(try_join_all(names.iter().zip(keys).map(open)))?)
+    }
+
+    /// Begins to read any key. Returns `None` if the source no longer has the key.
+    fn open(&self, source: &mut Source<'_>, name: &[u8]) -> Result<Option<Opened>, Problem> {
+        let key = Key::open(source, &self.survey, name, || self.now_ms())?;
+        key.map(|key| Ok((key, self.ask(name, None)?.read))).transpose()
+    }
+
     /// Copies one key. Problems that the verify pass finds again are not reported here.
-    pub(super) fn copy(&self, source: &mut Source<'_>, name: &[u8]) -> Result<(), Problem> {
+    fn copy(&self, source: &mut Source<'_>, name: &[u8]) -> Result<(), Problem> {
         match self.copy_if_needed(source, name) {
             Err(problem @ (Problem::Failed(_) | Problem::NotTaken(REFUSED, _))) => Err(problem),
             Err(problem @ Problem::NotTaken(..)) => {
@@ -68,10 +120,10 @@ impl Target {
         }
     }
 
-    pub(super) fn verify(&self, source: &mut Source<'_>, name: &[u8]) -> Result<(), Problem> {
-        let Some(key) = Key::open(source, &self.survey, name, || self.now_ms())? else { return Ok(()) };
-        let Compared { difference, lacks } =
-            self.compare(source, name, key.clone(), self.ask(name, None)?.read.siblings())?;
+    fn verify(&self, source: &mut Source<'_>, name: &[u8], opened: Option<Opened>) -> Result<(), Problem> {
+        let opened = if opened.is_some() { opened } else { self.open(source, name)? };
+        let Some((key, held)) = opened else { return Ok(()) };
+        let Compared { difference, lacks } = self.compare(source, name, key.clone(), held.siblings())?;
         if let Some((reason, text)) = lacks {
             self.report.name(Some(name), reason, text);
         }
@@ -83,9 +135,9 @@ impl Target {
         Ok(())
     }
 
-    /// Deals with a key of the bucket if the source lacks it.
-    pub(super) fn check_origin(&self, source: &mut Source<'_>, name: &[u8]) -> Result<(), Problem> {
-        let exists = match source.ask(&[b"EXISTS", name])? {
+    /// `exists` is the source's reply to `EXISTS`.
+    fn check_origin(&self, name: &[u8], exists: Value) -> Result<(), Problem> {
+        let exists = match exists {
             // The key belongs to another shard.
             Value::Error(text) if text.starts_with("MOVED") => return Ok(()),
             reply => number(reply)? > 0,
@@ -107,33 +159,58 @@ impl Target {
 
     fn delete(&self, name: &[u8]) -> Result<(), Problem> {
         if !self.is_dry_run {
-            self.put(name, &Body::Tombstone)?;
+            self.runtime.block_on(self.put(name, Body::Tombstone))?;
         }
         self.report.count(|totals| &mut totals.deleted);
         Ok(())
     }
 
-    fn copy_if_needed(&self, source: &mut Source<'_>, name: &[u8]) -> Result<(), Problem> {
-        let Some(key) = Key::open(source, &self.survey, name, || self.now_ms())? else { return Ok(()) };
-        let held = self.ask(name, None)?.read;
+    /// Returns the key if it must be written, and whether it then replaces a key of the bucket. A dry run only counts
+    /// it.
+    fn wanted(
+        &self,
+        source: &mut Source<'_>,
+        name: &[u8],
+        (key, held): Opened,
+    ) -> Result<Option<(Key, bool)>, Problem> {
         let (exists, keeps) = (!held.siblings().is_empty(), self.keeps());
         if exists && (keeps || self.compare(source, name, key.clone(), held.siblings())?.difference.is_none()) {
-            return Ok(());
+            return Ok(None);
         }
-        match key.content {
-            _ if self.is_dry_run => {}
-            Content::String(value) => self.put(name, &Body::Value(value).expiring(key.expires_ms))?,
+        if self.is_dry_run {
+            self.count_copy(exists);
+        }
+        Ok((!self.is_dry_run).then_some((key, exists)))
+    }
+
+    fn count_copy(&self, has_replaced: bool) {
+        self.report.count(|totals| if has_replaced { &mut totals.replaced } else { &mut totals.created });
+    }
+
+    fn copy_if_needed(&self, source: &mut Source<'_>, name: &[u8]) -> Result<(), Problem> {
+        let Some(opened) = self.open(source, name)? else { return Ok(()) };
+        let Some((Key { content, expires_ms }, exists)) = self.wanted(source, name, opened)? else { return Ok(()) };
+        match content {
+            Content::String(value) => self.runtime.block_on(self.copy_string(name, value, expires_ms, exists)),
             Content::Collection(pages) => {
-                let copied = self.copy_pages(source, name, pages, key.expires_ms);
+                let copied = self.copy_pages(source, name, pages, expires_ms);
                 if let Err(Problem::NotTaken(..) | Problem::Differs(_)) = copied {
                     // A part must not pass for the whole.
-                    self.put(name, &Body::Tombstone)?;
+                    self.runtime.block_on(self.put(name, Body::Tombstone))?;
                 }
-                copied?;
+                copied.map(|()| self.count_copy(exists))
             }
         }
-        self.report.count(|totals| if exists { &mut totals.replaced } else { &mut totals.created });
-        Ok(())
+    }
+
+    async fn copy_string(
+        &self,
+        name: &[u8],
+        value: Bytes,
+        expires_ms: Option<u64>,
+        exists: bool,
+    ) -> Result<(), Problem> {
+        self.put(name, Body::Value(value).expiring(expires_ms)).await.map(|()| self.count_copy(exists))
     }
 
     fn copy_pages(
@@ -216,14 +293,18 @@ impl Target {
     }
 
     fn ask(&self, name: &[u8], query: Option<&Query>) -> Result<Answered, Problem> {
-        let ask = |_| self.bucket.query(name, Vec::from_iter(query.cloned().map(Step::Query))).into_future();
-        Ok(self.runtime.block_on(self.putter.repeat(ask, Instant::now(), None))?.0)
+        Ok(self.runtime.block_on(self.query(name, query))?)
     }
 
-    fn put(&self, name: &[u8], body: &Body) -> Result<(), Problem> {
-        let write = self.bucket.write(name, body.clone()).at_level(Level::Linearizable);
-        self.runtime.block_on(self.putter.write(write, Instant::now(), None))?;
-        self.report.advance(body.value().map_or(0, |value| value.len()));
+    async fn query(&self, name: &[u8], query: Option<&Query>) -> Result<Answered, Failed> {
+        let ask = |_| self.bucket.query(name, Vec::from_iter(query.cloned().map(Step::Query))).into_future();
+        Ok(self.putter.repeat(ask, Instant::now(), None).await?.0)
+    }
+
+    async fn put(&self, name: &[u8], body: Body) -> Result<(), Problem> {
+        let bytes = body.value().map_or(0, Bytes::len);
+        self.putter.write(self.bucket.write(name, body).at_level(Level::Linearizable), Instant::now(), None).await?;
+        self.report.advance(bytes);
         Ok(())
     }
 
