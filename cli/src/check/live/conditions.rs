@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures::future::join_all;
-use quorate_checker::history::KeyId;
 use quorate_checker::promises::Facts;
 use quorate_client::Client;
 use quorate_protocol::membership::layout::Layout;
@@ -88,7 +87,7 @@ impl Conditions {
         if (is_weak(recorded.level.read) || is_weak(recorded.level.write)) && !(is_at_rest && is_known) {
             return Err(Unjudged::Moved);
         }
-        let key = recorded.history.names.key_text(KeyId(0));
+        let key = recorded.name.as_str();
         Ok(Facts {
             replicas: Some(bucket.replicas),
             repeated: Some(recorded.repeated()),

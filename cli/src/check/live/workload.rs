@@ -51,6 +51,8 @@ impl Schedule {
 /// The recorded operations of the clients of one key.
 pub(super) struct Recorded {
     pub(super) key: String,
+    /// The key's name in the history. The history is empty if the round was stopped at once.
+    pub(super) name: String,
     pub(super) level: Levels,
     pub(super) history: History,
     /// The ring epochs under which coordinators answered.
@@ -97,7 +99,8 @@ impl<'a> Workload<'a> {
         let name = if bucket.name() == "default" { key.clone() } else { format!("{}/{key}", bucket.name()) };
         let level_names = [Access::Read, Access::Write].map(|access| level.name_of(access).to_string());
         let (history, epochs, dots) = (History::default(), BTreeSet::new(), BTreeMap::new());
-        let recorded = RefCell::new(Recorded { key: key.clone(), level, history, epochs, error: None, dots });
+        let recorded =
+            RefCell::new(Recorded { key: key.clone(), name: name.clone(), level, history, epochs, error: None, dots });
         let in_flight = RefCell::new(nodes.into_iter().map(|node| (node, 0)).collect());
         Self { bucket, key, name, level, level_names, recorder: Recorder::default(), in_flight, recorded }
     }
