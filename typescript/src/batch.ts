@@ -9,7 +9,8 @@ import { type Data, type Read, readOf, toBase64 } from "./read.js";
 import type { Retries } from "./retry.js";
 
 const KEYS_PER_REQUEST = 128;
-const BYTES_PER_REQUEST = 256 << 10;
+/** Larger values gain nothing from sharing a request, and would travel as base64. */
+const SHARED_BYTES_MAX = 16 << 10;
 const AT_ONCE = 64;
 
 /** A key that its request has not answered is read by itself, with retries. */
@@ -46,13 +47,12 @@ type PutOptions = CallOptions & ValueOptions;
 
 /** The puts of a request share its operation id. Those of one key go into different requests, in their order. */
 export async function putMany(retries: Retries, bucket: Keys, pairs: Pair[], options: PutOptions): Promise<Written[]> {
+  if (pairs.some(([, value]) => value.length > SHARED_BYTES_MAX)) return putEach(bucket, pairs, options);
   const results: (Written | QuorateError)[] = [];
   while (results.length < pairs.length) {
     const [some, names] = [[] as Pair[], new Set<string>()];
-    let bytes = 0;
     for (const pair of pairs.slice(results.length, results.length + KEYS_PER_REQUEST)) {
-      bytes += pair[1].length;
-      if (names.size === names.add(toBase64(pair[0])).size || (some.length > 0 && bytes > BYTES_PER_REQUEST)) break;
+      if (names.size === names.add(toBase64(pair[0])).size) break;
       some.push(pair);
     }
     results.push(...(await putTogether(retries, bucket, some, options)));

@@ -126,14 +126,15 @@ impl Key {
         now_ms: impl Fn() -> u64,
     ) -> Result<Vec<Option<Self>>, SourceError> {
         let last = SMALL_BYTES_MAX.to_string();
-        let words = Vec::from_iter(
-            names.iter().map(|name| ([ask_expiry(survey), name], [b"GETRANGE", &name[..], b"0", last.as_bytes()])),
-        );
-        let replies = source.ask_all(&Vec::from_iter(words.iter().flat_map(|(expiry, value)| [&expiry[..], value])))?;
-        let small = |(name, replies): (&Bytes, &[Value; 2])| match replies {
+        let words = |name| {
+            [vec![&b"TYPE"[..], name], vec![ask_expiry(survey), name], vec![b"GETRANGE", name, b"0", last.as_bytes()]]
+        };
+        let commands = Vec::from_iter(names.iter().map(|name| &name[..]).flat_map(words));
+        let replies = source.ask_all(&Vec::from_iter(commands.iter().map(Vec::as_slice)))?;
+        let small = |(name, replies): (&Bytes, &[Value; 3])| match replies {
             // A key that is gone reads as an empty string.
-            [Value::Number(expiry @ -1..), Value::Bytes(value)]
-                if (1..=SMALL_BYTES_MAX).contains(&value.len()) && check_key(name).is_ok() =>
+            [Value::Bytes(its_type), Value::Number(expiry @ -1..), Value::Bytes(value)]
+                if its_type == "string" && (1..=SMALL_BYTES_MAX).contains(&value.len()) && check_key(name).is_ok() =>
             {
                 Some(Self { content: Content::String(value.clone()), expires_ms: expires_ms(survey, *expiry, &now_ms) })
             }

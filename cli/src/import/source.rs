@@ -199,7 +199,7 @@ impl<'a> Source<'a> {
     /// imported either.
     pub(super) fn next_keys(&mut self, cursor: &mut Option<Bytes>) -> Result<Option<Vec<Bytes>>, SourceError> {
         let Some(at) = cursor else { return Ok(None) };
-        let (next, keys) = headed(self.ask(&[b"SCAN", at, b"COUNT", b"500"])?)?;
+        let (next, keys) = headed(self.ask(&[b"SCAN", at, b"COUNT", b"1500"])?)?;
         *cursor = Some(next).filter(|next| next != "0");
         Ok(Some(list(keys)?.into_iter().map(|key| bytes(key).unwrap_or_default()).collect()))
     }

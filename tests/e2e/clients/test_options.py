@@ -66,7 +66,7 @@ EXCEPTIONS = [
     ("http", "fence", "get read_many put_many scan count watch feed", "no"),
     # Each step of a batch has its own context, and each request its own operation id.
     ("http", "context", "put_many", "yes"),
-    ("http", "op_id", "list.push log.push", "yes"),
+    ("http", "op_id", "put_many list.push log.push", "yes"),
     # A read is safe to repeat, so it keeps the promise of the header `Idempotency-Key` without doing anything.
     ("http", "op_id", "get scan count watch feed list.range", "other"),
     ("http", "idempotency_key", "get scan count watch feed list.range", "other"),

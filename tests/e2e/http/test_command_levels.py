@@ -32,8 +32,8 @@ def test_a_change_at_all_fails_without_the_third_replica(cluster):
         ]:
             problem = command(cluster, query, *words).json()
             assert problem["outcome"] == "unknown" and problem["advice"].startswith("read the key"), words
-        with pytest.raises(subprocess.CalledProcessError):
-            cluster.cli("call", "SET", "levels:a", "new", "--level", "all", "--via", "n1")
+        with pytest.raises(subprocess.CalledProcessError, match="exit status 7"):
+            cluster.cli("call", "SET", "levels:a", "new", "--level", "all")
 
 
 def test_a_command_runs_in_a_bucket_that_is_no_database_of_the_redis_port(cluster):

@@ -37,7 +37,7 @@ ROUTES = [
     ("GET feed", None, "deadline idempotency"),
     ("GET watch?key=a", None, "level idempotency"),
     ("GET receipt?text=a", None, "level deadline idempotency"),
-    ("POST batch", {"operations": []}, "level deadline"),
+    ("POST batch", {"operations": []}, "level deadline idempotency"),
     ("POST transaction", {"operations": [{"op": "incr", "key": "b"}]}, "level deadline idempotency fence"),
     ("POST command", ["INCR", "c"], f"{WRITE} ttl"),
     ("POST change", ["append", "d", "x"], f"{WRITE} ttl"),

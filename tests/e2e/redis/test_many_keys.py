@@ -81,6 +81,6 @@ def test_a_read_of_many_keys_sees_writes_that_its_node_has_missed(cluster):
     assert values(stale, keys) == {"old"}
     with cluster.fault("partition n3|n1,n2"):
         eventually(lambda: cluster.connect(DOOR)("SET", keys[7], "linearizable") == "OK")
-        cluster.cli("put", keys[8], "quorum", "--level", "quorum", "--via", "n1")
+        assert cluster.connect(level="quorum")("SET", keys[8], "quorum") == "OK"
         assert not isinstance(stale("MGET", *keys), list)
     assert values(stale, keys) == {"old", "linearizable", "quorum"}
