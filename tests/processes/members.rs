@@ -64,11 +64,15 @@ async fn a_cluster_is_renewed_node_by_node_while_it_is_in_use() {
         working.push((file.clone(), tokio::spawn(work(cluster.client().await, load, file, stopped.clone()))));
     }
     cluster.cli(&["node", "remove", "n1", "--yes"]).await.exits(2).says("add a node first");
-    for new in [4, 5, 6].map(NodeId) {
+    for new in [4, 5].map(NodeId) {
         cluster.join(new).await.unwrap_or_else(|error| panic!("{error}"));
     }
+    // Fast nodes would otherwise end their moves before n2 dies.
+    cluster.cli(&["node", "pause"]).await.exits(0);
+    cluster.join(NodeId(6)).await.unwrap_or_else(|error| panic!("{error}"));
     cluster.kill(N2).expect("it ran");
     cluster.cli(&["node", "list"]).await.exits(0).says("partitions are on their way");
+    cluster.cli(&["node", "resume"]).await.exits(0);
     cluster.cli(&["node", "replace", "n2", "--with", "n7", "--yes"]).await.exits(2).says("n7 has not joined");
     cluster.cli(&["node", "replace", "n2", "--with", "n2", "--yes"]).await.exits(2).says("its own place");
     cluster.join(NodeId(7)).await.unwrap_or_else(|error| panic!("{error}"));
