@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use quorate_anti_entropy::{HandoffOptions, HintLimits};
 use quorate_protocol::admission::quota::Meters;
@@ -97,7 +97,7 @@ pub struct Node<E: Env> {
     pub shards: Shards<E>,
     /// The source of ballots as it was at the start, and the last ballot counter used since then.
     ballots: (Ballots, AtomicU64),
-    confirmed: RwLock<Confirmed>,
+    pub(crate) confirmed: Confirmed,
     pub(crate) transactions: Transactions,
     pub(crate) snapshots: Snapshots,
 
@@ -261,7 +261,7 @@ impl<E: Env> Node<E> {
             gateway: Mutex::default(),
             shards: Shards::new(settings.shards),
             ballots: (boot.last.ballots(id, options), 0.into()),
-            confirmed: RwLock::default(),
+            confirmed: Confirmed::default(),
             transactions: Transactions::default(),
             snapshots: Snapshots::default(),
             sync_now: Signal::default(),
@@ -317,18 +317,12 @@ impl<E: Env> Node<E> {
 
     /// Notes that a client has the answers to some operations, so that keys may forget them.
     pub fn confirm(&self, client: ClientId, confirmations: &[Confirmation]) {
-        self.confirmed.write().unwrap_or_else(PoisonError::into_inner).hear(client, confirmations);
+        self.confirmed.hear(client, confirmations);
     }
 
     /// Notes that all keys of some transactions have the outcome.
     pub(crate) fn finished(&self, transactions: &[OpId]) {
-        let mut confirmed = self.confirmed.write().unwrap_or_else(PoisonError::into_inner);
-        transactions.iter().for_each(|transaction| confirmed.finish(*transaction));
-    }
-
-    /// Operations and transactions that keys may forget.
-    pub(crate) fn confirmed(&self) -> RwLockReadGuard<'_, Confirmed> {
-        self.confirmed.read().unwrap_or_else(PoisonError::into_inner)
+        transactions.iter().for_each(|transaction| self.confirmed.finish(*transaction));
     }
 
     /// Reports the branches that a state machine has taken.

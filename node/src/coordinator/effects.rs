@@ -31,7 +31,6 @@ use crate::replica::loading::Load;
 use crate::replica::pages::fetch::Fetcher;
 use crate::replica::write_queue::WriteSeq;
 use crate::replica::{self, Served, dots};
-use crate::task::lock;
 use crate::{Env, Node};
 
 /// The least time that a proposer's message gets. A `Learn` is of use after the operation's deadline too.
@@ -170,7 +169,7 @@ impl<'a, E: Env> Effects<'a, E> {
     }
 
     fn await_pages(&self, task: &Task<E::Trace>, mut faulted: Faulted) {
-        if faulted.mint.is_some() && lock(&self.node.storage.pages.garbage).is_copying(task.key.stored()) {
+        if faulted.mint.is_some() && self.node.storage.pages.garbage(task.key.stored()).is_copying(task.key.stored()) {
             // Another replica takes the write sooner.
             faulted.fetcher.bytes_left = 0;
         }

@@ -260,7 +260,7 @@ impl<E: Env> Coordinator<E> {
         if let Machine::Propose(proposer, ..) = machine {
             let out = &mut self.out.propose;
             effects.with_pages(task, fetcher, |pager| {
-                proposer.resume(effects.now, fetched.is_ok(), &node.confirmed(), out, pager)
+                proposer.resume(effects.now, fetched.is_ok(), &node.confirmed, out, pager)
             });
         } else if let Some(mint) = mint.filter(|_| fetched.is_ok() && task.location.partition.role == Role::Home) {
             effects.mint(task, &mut ready, (mint, Role::Home), fetcher);
@@ -663,7 +663,7 @@ impl<E: Env> Running<E> {
             Machine::Propose(proposer, _, tracker) => {
                 tracker.on_input(&input);
                 let step =
-                    |pager: &Pager<'_>| proposer.step(now, input, &effects.node.confirmed(), &mut out.propose, pager);
+                    |pager: &Pager<'_>| proposer.step(now, input, &effects.node.confirmed, &mut out.propose, pager);
                 effects.with_pages(&self.task, Fetcher::unlimited(effects.node), step);
             }
         }

@@ -74,7 +74,7 @@ pub(crate) async fn serve_fetching(
     // The next states need these pages too, and may be served first.
     all_brought(request).flat_map(Siblings::carried).for_each(|page| pages.cache.insert(page));
     let is_catching_up =
-        if is_hint { lock(&pages.behind).contains_key(key) } else { lock(&pages.garbage).is_copying(key) };
+        if is_hint { lock(&pages.behind).contains_key(key) } else { pages.garbage(key).is_copying(key) };
     let mut fetcher = if is_catching_up { Fetcher::local(node) } else { Fetcher::new(node) };
     loop {
         fetcher.set.fails_fast = is_state && pages.is_catching_up(key);

@@ -16,7 +16,7 @@ pub(crate) mod pins;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use quorate_protocol::pages::{Fault, Page, PageId, Pager, Shape, Trees, WorkingSet};
 use quorate_protocol::replica::key::StorageKey;
@@ -37,11 +37,15 @@ const READ_BYTES_MAX: usize = 8 << 20;
 /// Most keys that wait to catch up. Anti-entropy finds any others.
 const BEHIND_MAX: usize = 1_024;
 
+/// Locks over which the garbage of keys is spread. A write of a paged collection holds one while it is queued.
+const GARBAGE_SHARDS: usize = 32;
+
 /// A replica's in-memory state of its pages.
 #[derive(Debug)]
 pub struct Pages {
     pub(crate) cache: Cache,
-    pub(crate) garbage: Mutex<Garbage>,
+    /// The hash of a key chooses the shard.
+    garbage: [Mutex<Garbage>; GARBAGE_SHARDS],
     /// There is something new in `garbage`.
     pub(crate) collect_now: Signal,
     /// The keys that have to catch up.
@@ -63,9 +67,19 @@ pub(crate) struct Behind {
 
 impl Pages {
     pub(super) fn new(cache_bytes: usize, options: Options) -> Self {
-        let garbage = Mutex::new(Garbage { options, ..Garbage::default() });
+        let garbage = std::array::from_fn(|_| Mutex::new(Garbage { options, ..Garbage::default() }));
         let (collect_now, behind, catch_up_now) = Default::default();
         Self { cache: Cache::new(cache_bytes), garbage, collect_now, behind, catch_up_now }
+    }
+
+    /// Locks the garbage of a key, with that of some others.
+    pub(crate) fn garbage(&self, key: &StorageKey) -> MutexGuard<'_, Garbage> {
+        lock(&self.garbage[xxhash_rust::xxh3::xxh3_64(key.as_bytes()) as usize % GARBAGE_SHARDS])
+    }
+
+    /// Locks the garbage of all keys, shard by shard.
+    pub(crate) fn all_garbage(&self) -> impl Iterator<Item = MutexGuard<'_, Garbage>> {
+        self.garbage.iter().map(lock)
     }
 
     /// A page that needs no wait.
@@ -92,7 +106,7 @@ impl Pages {
         key: &StorageKey,
         [before, after]: [&KeyRecord; 2],
     ) -> Option<(Vec<Arc<Page>>, Freed)> {
-        let (copied, shape) = (lock(&self.garbage).copied_roots(key), Shape::of(set.options));
+        let (copied, shape) = (self.garbage(key).copied_roots(key), Shape::of(set.options));
         let [bytes_before, bytes_after] = [before, after].map(paged_bytes);
         let at_hand = set.bytes();
         let new = self.attempt((disk, set), key, |pager| {
@@ -133,13 +147,13 @@ impl Pages {
     /// Whether a key is being read from its other replicas, or copied.
     pub(super) fn is_catching_up(&self, key: &StorageKey) -> bool {
         let is_reading = lock(&self.behind).get(key).is_some_and(|it| it.is_running && !it.is_pausing);
-        is_reading || lock(&self.garbage).is_copying(key)
+        is_reading || self.garbage(key).is_copying(key)
     }
 
     /// Whether further deltas would only enlarge the key's record, until it has caught up.
     pub(super) fn is_far_behind(&self, key: &StorageKey, shape: &Shape) -> bool {
         let ahead = lock(&self.behind).get(key).map_or(0, |behind| behind.ahead_bytes) / shape.context_bytes;
-        ahead > 64 || (ahead > 0 && lock(&self.garbage).is_copying(key))
+        ahead > 64 || (ahead > 0 && self.garbage(key).is_copying(key))
     }
 }
 

@@ -237,7 +237,7 @@ impl Storage {
             self.logs.with((bucket, partition), |log| log.wiped(seq));
             self.prefixes.wipe((bucket, partition));
             self.expired.wipe((bucket, partition));
-            lock(&self.pages.garbage).wipe((bucket, partition));
+            self.pages.all_garbage().for_each(|mut garbage| garbage.wipe((bucket, partition)));
         }
         Ok(seq)
     }
@@ -350,7 +350,7 @@ impl<D: Tables> RecordStore for Access<'_, D> {
             let pages = &self.storage.pages;
             let (new, freed) =
                 pages.compare((self.disk, self.set), key, [before, record]).ok_or(Refusal::Overloaded)?;
-            let mut garbage = lock(&pages.garbage);
+            let mut garbage = pages.garbage(key);
             let write = |pages: PageWrite<'_>| self.disk.write_record(key, record, difference, entries, history, pages);
             let written = garbage.write(key, (&new, freed, has_outdated_state(record)), write)?;
             if !garbage.keys.is_empty() {

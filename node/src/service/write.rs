@@ -148,7 +148,7 @@ pub async fn outcome(node: &Node<impl Env>, request: OutcomeRequest) -> Result<O
     let state = coordinator::run(node, Request::linearizable_read(key.clone(), deadline), Permit::default())
         .await?
         .into_state();
-    let found = OutcomeReply::found(&state, &op, &node.confirmed());
+    let found = OutcomeReply::found(&state, &op, &node.confirmed);
     if !request.settle || !found.can_be_settled() {
         return Ok(found);
     }

@@ -286,7 +286,7 @@ mod tests {
     }
 
     fn confirmed(client: u128, seq: u64) -> Confirmed {
-        let mut confirmed = Confirmed::default();
+        let confirmed = Confirmed::default();
         confirmed.hear(ClientId(client), &[Confirmation { lane: 1, seq }]);
         confirmed
     }
@@ -357,7 +357,7 @@ mod tests {
 
     #[test]
     fn finished_transactions_are_forgotten_sooner_and_still_refused() {
-        let (mut table, mut finished) = (table(0..10, 0), Confirmed::default());
+        let (mut table, finished) = (table(0..10, 0), Confirmed::default());
         (0..10).for_each(|client| finished.finish(op(client, 1, 100)));
         table.make_room(YOUNG_MS - 1, &finished, Options::default());
         assert_eq!(table.len(), 10, "all are young");

@@ -19,6 +19,7 @@
 //! - A transaction whose caller has left before the commit is not applied.
 
 use std::collections::BTreeSet;
+use std::hash::BuildHasher;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -59,6 +60,9 @@ const LOCKED_CONFLICTS_MAX: usize = 2;
 /// The threads for groups without scripts, and for those with any.
 const THREADS: [usize; 2] = [32, 16];
 
+/// Locks over which the queues of updates are spread.
+const UPDATE_SHARDS: usize = 32;
+
 /// How long a transaction runs again after conflicts.
 pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -98,9 +102,16 @@ struct Queued {
 }
 
 pub(crate) struct Queues {
-    state: Mutex<State>,
+    /// The queues of transactions. Any key may join two of them, so they have one lock.
+    transactions: Mutex<State>,
+    /// The queues of updates, by the hash of their key.
+    updates: [Mutex<State>; UPDATE_SHARDS],
+    hasher: foldhash::fast::RandomState,
     threads: [Semaphore; 2],
 }
+
+/// The [shard](Queues::state) of a queue, and the queue's number in that shard.
+type QueueId = (Option<usize>, u64);
 
 /// The route to a queue: a login, its bucket, whether the queue is for updates, and a key.
 type Route = (ClientId, usize, bool, Name);
@@ -115,7 +126,8 @@ struct State {
 
 impl Default for Queues {
     fn default() -> Self {
-        Self { state: Mutex::default(), threads: THREADS.map(Semaphore::new) }
+        let (transactions, updates, hasher) = Default::default();
+        Self { transactions, updates, hasher, threads: THREADS.map(Semaphore::new) }
     }
 }
 
@@ -132,13 +144,14 @@ impl Caller {
         let mut own = Vec::from_iter(shared.iter().map(|it| (self.client.id(), self.db, is_update, it.0.clone())));
         self.note_level(Level::Linearizable);
         let mut pipeline = (!is_update).then(|| self.queue.lock());
-        let State { routes, queues, last } = &mut *self.gateway.queues.state.lock();
+        let shard = is_update.then(|| self.gateway.queues.hasher.hash_one(names.first().map(|it| &it.0)) as usize);
+        let State { routes, queues, last } = &mut *self.gateway.queues.state(shard).lock();
         let routed = || own.iter().find_map(|route| routes.get(route)).copied().map(Arc::new);
         let queue = pipeline.as_deref().and_then(Weak::upgrade).or_else(routed).unwrap_or_else(|| {
             *last += 1;
             let (sender, new) = unbounded_channel();
             queues.insert(*last, (sender, Vec::new()));
-            tokio::spawn(self.gateway.pace.clone().run(Box::pin(work(Arc::clone(self), *last, new, is_update))));
+            tokio::spawn(self.gateway.pace.clone().run(Box::pin(work(Arc::clone(self), (shard, *last), new))));
             Arc::new(*last)
         });
         pipeline.iter_mut().for_each(|it| **it = Arc::downgrade(&queue));
@@ -160,9 +173,14 @@ async fn gather(new: &UnboundedReceiver<Queued>, answered: usize, at_most: Durat
 }
 
 impl Queues {
+    /// The state for the updates whose key has this hash, or else that for all transactions.
+    fn state(&self, shard: Option<usize>) -> &Mutex<State> {
+        shard.map_or(&self.transactions, |hash| &self.updates[hash % UPDATE_SHARDS])
+    }
+
     /// Adds the new transactions of a queue, and drops the routes that none needs. False if the queue has ended.
-    fn refill(&self, id: u64, new: &mut UnboundedReceiver<Queued>, waiting: &mut Vec<Queued>) -> bool {
-        let State { routes, queues, .. } = &mut *self.state.lock();
+    fn refill(&self, (shard, id): QueueId, new: &mut UnboundedReceiver<Queued>, waiting: &mut Vec<Queued>) -> bool {
+        let State { routes, queues, .. } = &mut *self.state(shard).lock();
         let (_, its_routes) = queues.get_mut(&id).expect("only its task removes a queue");
         waiting.extend(std::iter::from_fn(|| new.try_recv().ok()));
         waiting.retain(|it| !it.answer.is_closed());
@@ -191,7 +209,8 @@ struct Attempts {
 }
 
 /// Works until the queue is empty.
-async fn work(caller: Arc<Caller>, id: u64, mut new: UnboundedReceiver<Queued>, is_update: bool) {
+async fn work(caller: Arc<Caller>, id: QueueId, mut new: UnboundedReceiver<Queued>) {
+    let is_update = id.0.is_some();
     let (mut waiting, mut size, mut attempts) = (Vec::new(), GROUP_MAX, Attempts::default());
     let (queues, retry) = (&caller.gateway.queues, |cause| caller.gateway.node.redis_metrics().retry(cause));
     while queues.refill(id, &mut new, &mut waiting) {

@@ -23,7 +23,6 @@ use super::{PAUSE, latest};
 use crate::env::{Disk, Event};
 use crate::replica::pages::fetch::Fetcher;
 use crate::replica::pages::garbage::{Copies, Freed, with_garbage};
-use crate::task::lock;
 use crate::{Env, Node};
 
 /// The maximum number of roots that are kept for a key: the roots of four versions.
@@ -132,7 +131,7 @@ impl<'a, E: Env> Copy<'a, E> {
 
     /// Applies `change` to the state of this copy. Fails if the part was wiped since the copy began.
     fn change(&self, change: impl FnOnce(&mut Copies)) -> Result<(), Refusal> {
-        let mut garbage = lock(&self.node.storage.pages.garbage);
+        let mut garbage = self.node.storage.pages.garbage(self.key);
         let copies = garbage.keys.get_mut(self.key).and_then(|it| it.copies.as_mut());
         copies.filter(|copies| copies.job == Some(self.job)).map(change).ok_or(Refusal::Stranger)
     }

@@ -22,7 +22,6 @@ use crate::env::{Disk, Event, PageWrite};
 use crate::replica::pages::fetch::{Fetcher, held};
 use crate::replica::pages::garbage::{KeyGarbage, with_garbage};
 use crate::replica::pages::{has_outdated_state, paged_bytes};
-use crate::task::lock;
 use crate::{Env, Node, coordinator};
 
 /// How often the node looks at keys with garbage, in microseconds.
@@ -47,10 +46,11 @@ pub(super) async fn run(node: &Node<impl Env>) {
     }
 
     loop {
-        let (has_no_pins, keys) = {
-            let mut garbage = lock(&pages.garbage);
-            (garbage.pins.expire(node.now()), Vec::from_iter(garbage.keys.keys().cloned()))
-        };
+        let (mut has_no_pins, mut keys) = (true, BTreeSet::new());
+        for mut garbage in pages.all_garbage() {
+            has_no_pins &= garbage.pins.expire(node.now());
+            keys.extend(garbage.keys.keys().cloned());
+        }
         if has_no_pins && keys.is_empty() {
             pages.collect_now.raised().await;
         }
@@ -131,7 +131,7 @@ async fn sweep(node: &Node<impl Env>, key: &StorageKey) -> Result<(), Refusal> {
     })?;
     let swept = Sweep { node, key, job, stored: Vec::new(), is_marked: Vec::new() }.run(&record, &pinned).await;
     let _key_lock = node.storage.records(key);
-    if let Some(of_key) = lock(&node.storage.pages.garbage).keys.get_mut(key) {
+    if let Some(of_key) = node.storage.pages.garbage(key).keys.get_mut(key) {
         of_key.sweep.take_if(|(running, _)| *running == job);
         match swept {
             Ok(()) if pinned.is_empty() => {}

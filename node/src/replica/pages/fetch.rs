@@ -20,7 +20,7 @@ use quorate_ring::NodeId;
 use super::{checked, pins};
 use crate::env::{Disk, Event, Tables};
 use crate::message::{PagesRequest, TaskRequest, TaskResponse};
-use crate::task::{lock, wait};
+use crate::task::wait;
 use crate::{Env, Node};
 
 /// Bytes after which a read of the disk, or a response, takes no further page.
@@ -127,7 +127,7 @@ impl Fetcher {
         let mut missing = match self.set.fault.take() {
             Some(Fault::Missing(ids)) => ids,
             Some(Fault::Diverged) if self.set.merged.is_none() => {
-                self.set.merged = lock(&node.storage.pages.garbage).copies(key).and_then(|it| it.merged.clone());
+                self.set.merged = node.storage.pages.garbage(key).copies(key).and_then(|it| it.merged.clone());
                 return self.set.merged.as_ref().map(drop).ok_or(Refusal::Overloaded);
             }
             Some(Fault::TooLarge) => return Err(Refusal::TooLarge),

@@ -19,7 +19,6 @@ use quorate_protocol::{Defect, KeyRecord, Options, Tick};
 use super::pins::Pins;
 use crate::env::{Disk, PageWrite, Tables, Write};
 use crate::replica::write_queue::WriteSeq;
-use crate::task::lock;
 use crate::{Env, Node};
 
 /// Most deferred pages of a key.
@@ -36,7 +35,7 @@ pub(crate) enum Freed {
     Bytes(usize),
 }
 
-/// The garbage of all keys, and the pins that keep it from being deleted.
+/// The garbage of some keys, and the pins that keep it from being deleted.
 #[derive(Debug, Default)]
 pub(crate) struct Garbage {
     pub(crate) keys: BTreeMap<StorageKey, KeyGarbage>,
@@ -156,7 +155,7 @@ pub(crate) fn with_garbage<T>(
         node.storage.with_record(disk, key, |records, store| {
             let record = records.written(store, key)?;
             let mut write = |pages: PageWrite<'_>| store.disk.write(Write::Pages(key, pages)).map_err(Into::into);
-            Ok(work(&mut lock(&node.storage.pages.garbage), &record, &mut write))
+            Ok(work(&mut node.storage.pages.garbage(key), &record, &mut write))
         })
     })?
 }

@@ -11,7 +11,6 @@ use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::{Siblings, Tick};
 
 use super::fetch::Fetcher;
-use crate::task::lock;
 use crate::{Env, Node};
 
 /// How long a pin stays without being used, in microseconds.
@@ -21,7 +20,7 @@ const LEASE: u64 = 30_000_000;
 const PINS_MAX: usize = 1_024;
 const BYTES_MAX: usize = 64 << 20;
 
-/// The pins of a node, by key and number.
+/// The pins of some keys, by key and number.
 #[derive(Debug, Default)]
 pub(crate) struct Pins(BTreeMap<(StorageKey, u64), Pin>);
 
@@ -54,12 +53,16 @@ pub(crate) async fn pin(
     reply: Option<ReadReply>,
 ) -> Result<Pin, Refusal> {
     let insert = |version: &Siblings| {
-        let pins = &mut lock(&node.storage.pages.garbage).pins.0;
-        if pins.len() >= PINS_MAX || pins.values().map(|pin| pin.version.bytes()).sum::<usize>() > BYTES_MAX {
+        let (mut count, mut bytes) = (0, 0);
+        for garbage in node.storage.pages.all_garbage() {
+            count += garbage.pins.0.len();
+            bytes += garbage.pins.0.values().map(|pin| pin.version.bytes()).sum::<usize>();
+        }
+        if count >= PINS_MAX || bytes > BYTES_MAX {
             return Err(Refusal::Overloaded);
         }
         let pin = Pin { version: version.clone(), reply: reply.clone(), until: node.now().after(LEASE) };
-        pins.insert((key.clone(), number), pin.clone());
+        node.storage.pages.garbage(key).pins.0.insert((key.clone(), number), pin.clone());
         node.storage.pages.collect_now.raise();
         Ok(pin)
     };
@@ -77,19 +80,19 @@ pub(crate) async fn pin(
 
 /// Renews a pin.
 pub(crate) fn renew(node: &Node<impl Env>, key: &StorageKey, number: u64) -> Option<Pin> {
-    let pins = &mut lock(&node.storage.pages.garbage).pins.0;
+    let pins = &mut node.storage.pages.garbage(key).pins.0;
     let pin = pins.get_mut(&(key.clone(), number))?;
     pin.until = node.now().after(LEASE);
     Some(pin.clone())
 }
 
 pub(crate) fn unpin(node: &Node<impl Env>, key: &StorageKey, number: u64) {
-    lock(&node.storage.pages.garbage).pins.0.remove(&(key.clone(), number));
+    node.storage.pages.garbage(key).pins.0.remove(&(key.clone(), number));
 }
 
 /// A number that no other pin has, on any node.
 pub(crate) fn number(node: &Node<impl Env>) -> u64 {
-    let mut garbage = lock(&node.storage.pages.garbage);
+    let mut garbage = node.storage.pages.all_garbage().next().expect("there are shards");
     garbage.last_job += 1;
     xxhash_rust::xxh3::xxh3_64(format!("{:?}", (node.me(), node.storage.incarnation, garbage.last_job)).as_bytes())
 }
