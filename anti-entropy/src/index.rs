@@ -46,6 +46,15 @@ pub struct Summary {
     /// Whether the key has values, and all of them expire.
     is_passing: bool,
     is_unfinished: bool,
+    /// See [`is_doubtful`].
+    pub is_doubtful: bool,
+}
+
+/// Whether a scan may disagree with the key's [count](crate::merkle::KeyCounts::live), now or later: a value expires or
+/// is hidden, or a linearizable write is unfinished.
+#[must_use]
+pub fn is_doubtful(record: &KeyRecord) -> bool {
+    record.is_unfinished() || record.eventual.expires_ms().is_some() || record.eventual.is_hidden()
 }
 
 impl Summary {
@@ -66,6 +75,7 @@ impl Summary {
             expiries: [first_ms.filter(|_| first_ms != due_ms), last_ms].map(|ms| ms.and_then(NonZeroU64::new)),
             is_passing: first_ms.is_some() && record.eventual.has_value() && !record.eventual.has_value_at(u64::MAX),
             is_unfinished: record.is_unfinished(),
+            is_doubtful: is_doubtful(record),
         }
     }
 

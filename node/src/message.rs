@@ -27,9 +27,11 @@ use serde::{Deserialize, Serialize};
 use crate::admission::quota::Held;
 use crate::env::Page;
 use crate::repair::sync::poll::{PollRequest, Polled};
+use crate::replica::storage::Census;
 use crate::service::bounded::BoundedRead;
 use crate::service::feed::replica::{ChangedKeys, ChangesRequest};
 use crate::service::read_many::Claims;
+use crate::service::scan::equal::{Differences, RangeUnless};
 use crate::service::scan::held::{DigestPage, HeldKey, HeldPage, Limit, PAGE_BYTES, Wanted};
 use crate::snapshot;
 use crate::transaction::commit::KeyResponse;
@@ -131,6 +133,10 @@ pub enum TaskRequest {
     Quiet(Box<ChangesRequest>),
     /// Asks which of these claims the peer's replica confirms.
     Confirm(Claims),
+    /// Like `RangeShare`, but without the partitions in which the peer equals the sender.
+    RangeUnless(Box<RangeUnless>),
+    /// Asks for the peer's census of these partitions.
+    Census(RangeRequest),
 }
 
 /// A request about the pages of one key.
@@ -165,7 +171,7 @@ impl TaskRequest {
     pub fn since(&self) -> ProtocolVersion {
         match self {
             Self::Store(layout) => layout.version(),
-            Self::Confirm(_) => ProtocolVersion::V22,
+            Self::Confirm(_) | Self::RangeUnless(_) | Self::Census(_) => ProtocolVersion::V22,
             _ => ProtocolVersion::OLDEST,
         }
     }
@@ -246,6 +252,10 @@ pub enum TaskResponse {
     Digests(DigestPage),
     /// Whether the replica confirms each claim.
     Confirmed(#[serde(deserialize_with = "at_most::<_, _, CALLS_MAX>")] Vec<bool>),
+    /// The response to `RangeUnless`.
+    Differences(Differences),
+    /// The peer's census of each partition.
+    Census(#[serde(deserialize_with = "at_most::<_, _, { SLOTS as usize }>")] Vec<Census>),
 }
 
 impl TaskResponse {
@@ -269,6 +279,7 @@ impl TaskResponse {
             Self::Relayed(relayed) => relayed.iter().map(Relayed::bytes).sum(),
             Self::Range(page) => page.keys.iter().map(HeldKey::bytes).sum(),
             Self::Digests(page) => page.bytes(),
+            Self::Differences(page) => page.bytes(),
             Self::Keys(page) => {
                 let versions = page.entries.iter().filter_map(|(_, versions)| versions.as_ref().map(Siblings::bytes));
                 page.entries.iter().map(|entry| size_of_val(entry) + entry.0.key.len()).chain(versions).sum()
@@ -291,7 +302,7 @@ impl TaskResponse {
             Self::Done | Self::Refused(_) | Self::Retire(_) | Self::Reached(_) | Self::Backlog(_) => 0,
             Self::View(view) => view.held.len() * size_of::<(Group, u64)>(),
             Self::ReadWithin(_, siblings) => siblings.as_ref().map_or(0, Siblings::bytes),
-            Self::Runs(_) | Self::Holds(_) | Self::Quiet(_) | Self::Confirmed(_) => 0,
+            Self::Runs(_) | Self::Holds(_) | Self::Quiet(_) | Self::Confirmed(_) | Self::Census(_) => 0,
         }
     }
 }

@@ -226,6 +226,17 @@ impl LocalNode {
         self.0.server.node.layout()
     }
 
+    /// The average number of keys in those partitions of a bucket in which this node holds any.
+    pub fn keys_per_partition(&self, bucket: BucketId) -> usize {
+        let (node, layout) = (&self.0.server.node, self.layout());
+        let keyspace = layout.keyspace(bucket).unwrap_or(bucket);
+        let (partitions, keys) = node.storage.with_trees(|trees| {
+            let each = layout.partitions().iter().map(|partition| trees.counts(keyspace, partition).live as usize);
+            each.filter(|keys| *keys > 0).fold((0, 0), |(partitions, sum), keys| (partitions + 1, sum + keys))
+        });
+        keys / partitions.max(1)
+    }
+
     /// About how many keys a bucket has, for one question to each node. The caller checks rights.
     pub fn estimate_keys<'a>(&'a self, bucket: &'a str) -> BoxFuture<'a, Option<u64>> {
         Box::pin(async move { quota::estimate_keys(&self.0.server.node, bucket.parse().ok()?).await })
@@ -506,7 +517,9 @@ impl Local for LocalNode {
         match &mut request {
             KeyValueRequest::Read { request } => request.shows_newest = shows_newest,
             KeyValueRequest::Query { request } => request.read.shows_newest = shows_newest,
-            KeyValueRequest::Scan { request } => request.shows_newest = shows_newest,
+            KeyValueRequest::Scan { request } | KeyValueRequest::Count { request } => {
+                request.shows_newest = shows_newest
+            }
             KeyValueRequest::Commit { request } => request.shows_newest = shows_newest,
             _ => {}
         }

@@ -378,6 +378,7 @@ fn client_messages(lines: &mut String) {
     line(lines, "write failure", &KeyValueResponse::Write(Err(failure())));
     let range = Range { prefix: key(), ..Range::default() };
     let scan = ScanRequest {
+        further_partitions: 0,
         finishes: false,
         bucket: BucketId(0),
         range,

@@ -440,6 +440,9 @@ pub trait KeyValue {
 
     /// Has the node's gateway run a Redis command on one key. The gateway encodes the answer. Since version 22.
     async fn command(request: CommandRequest) -> Result<Bytes, Failure>;
+
+    /// Counts the keys that a scan of a whole bucket would find. Since version 22.
+    async fn count(request: ScanRequest) -> Result<CountReply, Failure>;
 }
 
 impl KeyValueRequest {
@@ -448,7 +451,9 @@ impl KeyValueRequest {
     pub fn is_traceable(&self) -> bool {
         let reads = matches!(self, Self::Read { .. } | Self::ReadBounded { .. } | Self::Query { .. });
         let writes = matches!(self, Self::Write { .. } | Self::WriteMany { .. } | Self::Change { .. });
-        reads || writes || matches!(self, Self::Scan { .. } | Self::ScanTo { .. } | Self::Commit { .. })
+        reads
+            || writes
+            || matches!(self, Self::Scan { .. } | Self::ScanTo { .. } | Self::Count { .. } | Self::Commit { .. })
     }
 
     /// Wraps the call as part of a trace, unless the call is too large for that: only a commit may have a longer frame.

@@ -14,6 +14,7 @@
 //! - *Upon a page that cannot be read*: the error is the last item.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -24,9 +25,11 @@ use futures::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use quorate_protocol::api::failure::{Outcome, Reason, Receipt};
 use quorate_protocol::api::range::{Order, Range};
 use quorate_protocol::client::retry::Nature;
-use quorate_protocol::{Access, Attempt, Level};
+use quorate_protocol::{Access, Attempt, Level, ProtocolVersion};
 use quorate_ring::PartitionId;
-use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ScanReply, ScanRequest, ScannedKey, ScannedValue};
+use quorate_rpc::kv::{
+    CountReply, KeyValueRequest, KeyValueResponse, ScanReply, ScanRequest, ScannedKey, ScannedValue,
+};
 use tarpc::client::RpcError;
 
 use crate::bucket::Bucket;
@@ -64,7 +67,7 @@ const COUNTED_AT_ONCE: usize = 8;
 pub struct Scan<T = Read> {
     bucket: Bucket,
     range: Range,
-    partition: Option<PartitionId>,
+    partitions: Option<RangeInclusive<PartitionId>>,
     limit: Option<u64>,
     page_keys: u32,
     with_values: bool,
@@ -108,23 +111,47 @@ impl Scan<Bytes> {
         })
     }
 
-    /// Counts the keys.
+    /// Counts the keys. A count of a whole bucket reads only the partitions whose keys change or expire.
     ///
     /// # Errors
     /// Some keys could not be read, so the count is unknown.
     pub async fn count(self) -> Result<u64, Error> {
+        match self.count_at_once().await? {
+            Some(counted) if counted.keys > 0 || counted.left.is_empty() => {
+                self.count_each(counted.keys, counted.left).await
+            }
+            _ => self.count_by_scan().await,
+        }
+    }
+
+    /// Has a node count the keys in one request, as far as it can. `None` if the scan is not of a whole bucket, has a
+    /// session, or has reached a node of an earlier release.
+    #[doc(hidden)]
+    pub async fn count_at_once(&self) -> Result<Option<CountReply>, Error> {
+        let is_whole = self.range == Range::default() && self.partitions.is_none() && self.limit.is_none();
+        if is_whole && self.bucket.settings.session.is_none() { self.send(Count).await } else { Ok(None) }
+    }
+
+    /// Counts the keys by reading their names.
+    #[doc(hidden)]
+    pub async fn count_by_scan(self) -> Result<u64, Error> {
         let (partitions, nodes) = {
             let ring = &self.bucket.inner.snapshot.load().ring;
             (self.range.partitions(ring.partitions()), ring.members().len() as u64)
         };
-        let is_divisible = self.limit.is_none() && self.partition.is_none() && partitions.len() > 1;
+        let is_divisible = self.limit.is_none() && self.partitions.is_none() && partitions.len() > 1;
         // An ordered page asks every node, but a count needs no order. So the count goes on partition by partition,
         // once its pages have asked as many nodes as one page of each partition will.
         let pages = (REPLICAS_ASKED * partitions.len() as u64).div_ceil(nodes.max(1));
         let (count, rest) = self.count_pages(if is_divisible { pages } else { u64::MAX }).await?;
         let Some(rest) = rest else { return Ok(count) };
+        rest.count_each(count, partitions).await
+    }
+
+    /// Adds the keys of some partitions to a count.
+    async fn count_each(self, count: u64, partitions: Vec<PartitionId>) -> Result<u64, Error> {
         let counts =
-            stream::iter(partitions).map(move |partition| rest.clone().partition(partition).count_pages(u64::MAX));
+            stream::iter(partitions).map(move |partition| self.clone().partition(partition).count_pages(u64::MAX));
         counts.buffer_unordered(COUNTED_AT_ONCE).try_fold(count, async |sum, (more, _)| Ok(sum + more)).await
     }
 
@@ -143,8 +170,8 @@ impl Scan<Bytes> {
 
 impl<T: Send + 'static> Scan<T> {
     fn new(bucket: Bucket, with_values: bool, item: fn(Found<'_>) -> T) -> Self {
-        let (range, partition, limit) = (Range::default(), None, None);
-        Self { bucket, range, partition, limit, page_keys: PAGE_KEYS, with_values, finishes: false, item }
+        let (range, partitions, limit) = (Range::default(), None, None);
+        Self { bucket, range, partitions, limit, page_keys: PAGE_KEYS, with_values, finishes: false, item }
     }
 
     /// Limits the scan to the keys with this prefix. If the prefix contains a whole `{tag}`, all those keys live in one
@@ -179,8 +206,14 @@ impl<T: Send + 'static> Scan<T> {
     }
 
     /// Limits the scan to the keys of one partition. This works even while other partitions cannot be read.
-    pub fn partition(mut self, partition: PartitionId) -> Self {
-        self.partition = Some(partition);
+    pub fn partition(self, partition: PartitionId) -> Self {
+        self.partitions(partition..=partition)
+    }
+
+    /// Limits the scan to some partitions. Only a client in a node's process may name more than one.
+    #[doc(hidden)]
+    pub fn partitions(mut self, partitions: RangeInclusive<PartitionId>) -> Self {
+        self.partitions = Some(partitions);
         self
     }
 
@@ -213,7 +246,7 @@ impl<T: Send + 'static> Scan<T> {
 
     /// The next page, and the rest of the scan.
     async fn next(mut self) -> (Vec<Result<T, Error>>, Option<Self>) {
-        let ScanReply { keys, next, receipt } = match self.page().await {
+        let ScanReply { keys, next, receipt } = match self.send(std::convert::identity).await {
             Ok(page) => page,
             Err(error) => return (vec![Err(error)], None),
         };
@@ -247,7 +280,7 @@ impl<T: Send + 'static> Scan<T> {
             first[..] <= key[..]
                 && end.as_ref().is_none_or(|end| key[..] < end[..])
                 && last.is_none_or(|last| order.of(key, last).is_le())
-                && self.partition.is_none_or(|only| partitions.of_key(key) == only)
+                && self.partitions.as_ref().is_none_or(|only| only.contains(&partitions.of_key(key)))
         };
         let known: Vec<Bytes> =
             session.keys(&self.bucket.name).into_iter().map(|(key, _)| key).filter(is_on_page).collect();
@@ -273,10 +306,12 @@ impl<T: Send + 'static> Scan<T> {
         })
     }
 
-    async fn page(&self) -> Result<ScanReply, Error> {
+    /// Sends the request for the next page, or a request that is made of it.
+    async fn send<R: Request>(&self, wrap: fn(ScanRequest) -> R) -> Result<R::Reply, Error> {
         let Bucket { inner, name, settings } = &self.bucket;
         let budget = inner.budget(settings.deadline);
-        let subject = || match self.partition {
+        let (first, last) = self.partitions.clone().map(RangeInclusive::into_inner).unzip();
+        let subject = || match first.filter(|_| first == last) {
             Some(partition) => Subject::Partition(partition),
             None => Subject::Keys(self.range.prefix.clone()),
         };
@@ -296,7 +331,8 @@ impl<T: Send + 'static> Scan<T> {
         let request = ScanRequest {
             bucket: info.id,
             range: self.range.clone(),
-            partition: self.partition,
+            partition: first,
+            further_partitions: first.zip(last).map_or(0, |(first, last)| last.0.saturating_sub(first.0)),
             with_values: self.with_values,
             keys_max: wanted.min(self.page_keys),
             level: settings.level_sent(&info, inner),
@@ -307,9 +343,9 @@ impl<T: Send + 'static> Scan<T> {
         // A scan of one partition goes to its replicas. Other scans spread their pages over the nodes.
         let partitions = snapshot.ring.partitions();
         let from = self.range.after.as_ref().unwrap_or(&self.range.prefix);
-        let of_one = self.partition.or_else(|| partitions.of_prefix(&self.range.prefix));
+        let of_one = first.or_else(|| partitions.of_prefix(&self.range.prefix));
         let partition = of_one.unwrap_or_else(|| partitions.of_key(from));
-        let page = inner.run(&request, (&snapshot, &info), partition, settings.via, budget).await;
+        let page = inner.run(&wrap(request), (&snapshot, &info), partition, settings.via, budget).await;
         page.map_err(|ended| ended.into_error(operation(level), budget))
     }
 }
@@ -371,5 +407,39 @@ impl Request for ScanRequest {
 
     fn receipt(reply: &ScanReply) -> Option<&Receipt> {
         Some(&reply.receipt)
+    }
+}
+
+/// The request to count the keys of a scan.
+#[derive(Clone)]
+struct Count(ScanRequest);
+
+impl Request for Count {
+    type Reply = Option<CountReply>;
+
+    fn level(&self) -> Option<Level> {
+        self.0.level
+    }
+
+    fn nature(&self) -> Nature {
+        Nature::Read
+    }
+
+    fn sent_as(&self, attempt: Attempt, begin_by: Option<u64>, micros_left: u64) -> Self {
+        Self(self.0.sent_as(attempt, begin_by, micros_left))
+    }
+
+    async fn call(self, channel: &Channel, left: Duration) -> CallResult<Self::Reply> {
+        if channel.version < ProtocolVersion::V22 {
+            return Ok(Ok(None));
+        }
+        match channel.direct.send(left, KeyValueRequest::Count { request: self.0 }).await? {
+            KeyValueResponse::Count(answer) => Ok(answer.map(Some)),
+            _ => Err(RpcError::Shutdown),
+        }
+    }
+
+    fn receipt(_: &Self::Reply) -> Option<&Receipt> {
+        None
     }
 }

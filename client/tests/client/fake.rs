@@ -430,6 +430,10 @@ impl KeyValue for Server {
         Err(Reason::Overloaded.into())
     }
 
+    async fn count(self, _: context::Context, _: ScanRequest) -> Result<quorate_rpc::kv::CountReply, Failure> {
+        Err(Reason::Overloaded.into())
+    }
+
     async fn diagnostics(self, _: context::Context) -> Result<quorate_rpc::kv::Diagnostics, Failure> {
         Ok(quorate_rpc::kv::Diagnostics::default())
     }

@@ -79,8 +79,8 @@ pub(crate) struct Gateway {
     /// The lock that the gateway holds while it changes the layout.
     changing_layout: tokio::sync::Mutex<()>,
     coalescing: coalescing::Coalescing,
-    /// The last key of each `SCAN` cursor.
-    pub(crate) cursors: Cache<u64, Bytes, CURSORS_KEPT>,
+    /// For each `SCAN` cursor: how many partitions are read together, and the last key in them.
+    pub(crate) cursors: Cache<u64, (usize, Bytes), CURSORS_KEPT>,
     /// The entry name that each cursor of a collection scan stands for, by bucket, key and cursor.
     pub(crate) entry_cursors: Cache<(String, blake3::Hash, u64), Bytes, CURSORS_KEPT>,
     /// The addresses of all nodes that answer.

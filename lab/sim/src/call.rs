@@ -4,9 +4,9 @@ use std::fmt;
 
 use bytes::Bytes;
 use quorate_protocol::api::message::{
-    ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, KeyPart, OutcomeReply, OutcomeRequest, QueryReply,
-    QueryRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, SettleRequest, Sibling, WriteContext, WriteReply,
-    WriteRequest,
+    ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, CountReply, KeyPart, OutcomeReply, OutcomeRequest,
+    QueryReply, QueryRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, SettleRequest, Sibling, WriteContext,
+    WriteReply, WriteRequest,
 };
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::client::retry::Sending;
@@ -49,6 +49,7 @@ pub(crate) enum Request {
     Change(ChangeRequest),
     Outcome(OutcomeRequest),
     Scan(ScanRequest),
+    Count(ScanRequest),
     Commit(CommitRequest),
     Settle(SettleRequest),
     Snapshot(SnapshotId, SnapshotRequest),
@@ -65,6 +66,7 @@ pub(crate) enum Reply {
     Change(ChangeReply),
     Outcome(OutcomeReply),
     Scan(ScanReply),
+    Count(CountReply),
     Commit(CommitReply),
     Snapshot(SnapshotReply),
 }
@@ -141,7 +143,9 @@ impl Request {
             | Self::Write(WriteRequest { key, .. })
             | Self::Change(ChangeRequest { key, .. })
             | Self::Outcome(OutcomeRequest { key, .. }) => Some(Key::named(key)),
-            Self::List(_) | Self::Scan(_) | Self::Commit(_) | Self::Settle(_) | Self::Snapshot(..) => None,
+            Self::List(_) | Self::Scan(_) | Self::Count(_) | Self::Commit(_) | Self::Settle(_) | Self::Snapshot(..) => {
+                None
+            }
         }
     }
 }
@@ -201,6 +205,7 @@ impl fmt::Display for Request {
             Self::Scan(it) => {
                 write!(f, "scan from {} at {}", or(it.range.after.as_deref(), "the start"), at(&it.level))
             }
+            Self::Count(it) => write!(f, "count of k{} at {}", it.partition.map_or(0, |it| it.0), at(&it.level)),
             Self::Commit(commit) => {
                 write!(f, "commit {} try {}:", ShortId(commit.id), commit.attempt.0)?;
                 commit.parts.iter().try_for_each(|KeyPart { key, part, .. }| {
@@ -248,6 +253,7 @@ impl fmt::Display for Reply {
                 page.keys.iter().try_for_each(|it| write!(f, " {}", Key::named(&it.key)))?;
                 page.next.map_or(Ok(()), |next| write!(f, ", go on behind {}", Key::named(&next)))
             }
+            Self::Count(it) => write!(f, "{} keys, {} partitions left", it.keys, it.left.len()),
             Self::Snapshot(SnapshotReply::Begun { directories, .. }) => write!(f, "snapshot of {directories:?}"),
             Self::Snapshot(reply) => write!(f, "{reply:?}"),
             Self::Commit(CommitReply::Committed(_)) => f.write_str("committed"),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_anti_entropy::Part;
 use quorate_node::message::{Calls, TaskRequest, TaskResponse};
+use quorate_node::service::scan::equal::Others;
 use quorate_node::service::scan::held::Versions;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::membership::incarnation::{IncarnationId, Incarnations, Position};
@@ -403,6 +404,11 @@ fn show_question(question: &TaskRequest) -> String {
         TaskRequest::RangeTo(end, it) | TaskRequest::RangeShare(_, end, it) => {
             format!("keys of {:?} after {:?}, {end:?}?", it.partitions, it.range.after)
         }
+        TaskRequest::RangeUnless(it) => {
+            let hashes = list(&it.hashes, |(partition, hash)| format!("k{} #{hash:x}", partition.0));
+            format!("{} unless {hashes}", show_question(&TaskRequest::Range(it.request.clone())))
+        }
+        TaskRequest::Census(it) => format!("census of {:?}?", it.partitions),
         TaskRequest::Changes(it) => format!("changes after {:?}?", it.partitions),
         TaskRequest::Backlog => "backlog?".to_owned(),
         TaskRequest::Sums(_) => "compares".to_owned(),
@@ -449,6 +455,14 @@ fn show_answer(answer: &TaskResponse) -> String {
             format!("holds {keys} up to {}{refused}", or(page.until.as_deref(), "the end"))
         }
         TaskResponse::Digests(page) => show_answer(&TaskResponse::Range(page.clone().into())),
+        TaskResponse::Differences(it) => {
+            let others = match it.others.clone() {
+                Others::Held(page) => TaskResponse::Range(page),
+                Others::Digests(page) => TaskResponse::Digests(page),
+            };
+            format!("equal in {}, {}", list(&it.equal, |partition| format!("k{}", partition.0)), show_answer(&others))
+        }
+        TaskResponse::Census(census) => format!("{census:?}"),
         TaskResponse::Proposed(said) => match &**said {
             Ok(said) => Shown(&said.decision).to_string(),
             Err(failure) => format!("failed: {}, {}", failure.reason, failure.outcome),

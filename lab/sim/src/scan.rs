@@ -3,6 +3,8 @@
 //!
 //! **Promise.** A scan continues after its last key, at another node if necessary, until it reaches the end. The
 //! checker of scans knows nothing of pages: it compares the scan's results with the history of the writes.
+//!
+//! Each key of a run has a partition of its own. So some scans find their keys by counting each partition.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +15,7 @@ use quorate_protocol::api::message::{ScanReply, ScanRequest};
 use quorate_protocol::api::range::{Order, Range, RangeEnd};
 use quorate_protocol::{Level, Tick};
 
-use crate::call::values;
+use crate::call::{Request, values};
 use crate::judge::Violation;
 use crate::message::{BUCKET, Key};
 use crate::options::Options;
@@ -32,6 +34,8 @@ pub(crate) struct Scanned {
     pub(crate) level: Level,
     with_values: bool,
     keys_max: u32,
+    /// The keys whose partitions are yet to be counted, the next one last. Empty if the scan reads pages.
+    uncounted: Vec<Key>,
     began: Tick,
     ended: Option<Tick>,
     end: RangeEnd,
@@ -81,41 +85,44 @@ impl Scanner {
     }
 
     /// Returns the scanner's next request, and the number of that request.
-    pub(crate) fn ask(&mut self, now: Tick, micros_left: u64) -> (ScanRequest, u64) {
+    pub(crate) fn ask(&mut self, now: Tick, micros_left: u64) -> (Request, u64) {
         let (random, levels) = (&mut self.random, &self.levels);
         // The time stands in for a draw.
         let order = if now.0 % 2 == 1 { Order::Descending } else { Order::Ascending };
         let before = self.keys.get(now.0 as usize / 2 % (3 * self.keys.len() + 1));
-        let scan = self.scan.get_or_insert_with(|| Scanned {
-            level: random.pick(levels),
-            with_values: random.chance(700),
-            keys_max: random.pick(&[1, 2, 3, 100]),
-            began: now,
-            ended: None,
-            end: RangeEnd { before: before.map(|key| key.name()), order },
-            beyond: self.keys.iter().copied().filter(|key| before.is_some_and(|end| key >= end)).collect(),
-            after: None,
-            found: Vec::new(),
+        let scan = self.scan.get_or_insert_with(|| {
+            let (level, with_values, keys_max) =
+                (random.pick(levels), random.chance(700), random.pick(&[1, 2, 3, 100]));
+            let counts = !with_values && before.is_none() && order == Order::Ascending;
+            Scanned {
+                level,
+                with_values,
+                keys_max,
+                uncounted: self.keys.iter().rev().copied().filter(|_| counts).collect(),
+                began: now,
+                ended: None,
+                end: RangeEnd { before: before.map(|key| key.name()), order },
+                beyond: self.keys.iter().copied().filter(|key| before.is_some_and(|end| key >= end)).collect(),
+                after: None,
+                found: Vec::new(),
+            }
         });
         self.asked += 1;
         let mut range = Range { end: scan.end.clone(), ..Range::default() };
         scan.after.iter().for_each(|last| range.resume(last.clone()));
-        let (level, with_values, keys_max) = (Some(scan.level), scan.with_values, scan.keys_max);
-        let (bucket, partition, finishes) = (BUCKET, None, false);
-        (
-            ScanRequest {
-                bucket,
-                range,
-                partition,
-                with_values,
-                keys_max,
-                level,
-                finishes,
-                micros_left,
-                shows_newest: false,
-            },
-            self.asked,
-        )
+        let request = ScanRequest {
+            bucket: BUCKET,
+            range,
+            partition: scan.uncounted.last().map(|key| key.partition()),
+            further_partitions: 0,
+            with_values: scan.with_values,
+            keys_max: scan.keys_max,
+            level: Some(scan.level),
+            finishes: false,
+            micros_left,
+            shows_newest: false,
+        };
+        (if scan.uncounted.is_empty() { Request::Scan(request) } else { Request::Count(request) }, self.asked)
     }
 
     /// Draws one of some nodes.
@@ -140,6 +147,15 @@ impl Scanner {
         }
         scan.ended = Some(now);
         self.scan.take()
+    }
+
+    /// Adds the count of a partition to the current scan. Returns the scan if that partition was its last.
+    pub(crate) fn take_count(&mut self, now: Tick, keys: u64) -> Option<Scanned> {
+        let scan = self.scan.as_mut()?;
+        let key = scan.uncounted.pop()?;
+        scan.found.extend(std::iter::repeat_n((key, None), keys.min(2) as usize));
+        scan.ended = scan.uncounted.is_empty().then_some(now);
+        self.scan.take_if(|scan| scan.ended.is_some())
     }
 }
 
@@ -186,7 +202,7 @@ fn judge_one(recorder: &Recorder, by_key: &ByKey<'_>, scan: &Scanned) -> Vec<Vio
                     violations.push(Violation::new("scan-invented", words));
                 }
             }
-            // The key exists, but could not be read.
+            // The key exists, but was only counted, or could not be read.
             Some((_, None)) => {}
             None if scan.beyond.iter().any(|it| it.to_string() == *key) => {}
             None => {

@@ -6,6 +6,7 @@
 //! Locks are taken in this order: a stripe, or all in their order; any one other lock; the disk's queue.
 #![expect(clippy::missing_errors_doc, reason = "each error is the disk's, and after it nothing was done")]
 
+mod census;
 mod expired;
 mod incarnations;
 mod prefixes;
@@ -14,7 +15,7 @@ mod trees;
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, RwLock};
 
 use arc_swap::ArcSwap;
@@ -32,6 +33,7 @@ use quorate_protocol::{Defect, KeyEpoch, KeyRecord, Options};
 use quorate_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub use self::census::Census;
 pub(crate) use self::expired::keep_counting_expired;
 pub use self::expired::{Expired, count_expired};
 pub use self::incarnations::PeerIncarnations;
@@ -78,6 +80,7 @@ pub struct Storage {
     /// Secret, so that clients cannot choose keys that share a stripe.
     seed: u64,
     trees: Mutex<Trees>,
+    last_durable: AtomicU64,
     /// Parts whose wipe is not durable yet: the disk still shows their old records.
     wiping: Mutex<BTreeMap<StoredPart, WriteSeq>>,
     is_wiping: AtomicBool,
@@ -122,6 +125,7 @@ impl Storage {
             stripes: (0..stripes).map(|_| Records::within(share, seed).into()).collect(),
             seed,
             trees: Trees::new(loaded.journal.trees, loaded.journal.changes).into(),
+            last_durable: AtomicU64::new(0),
             wiping: Mutex::default(),
             is_wiping: AtomicBool::new(false),
             purged_changes: purged::Changes::new(loaded.runs.current(), &loaded.purged).into(),
@@ -216,6 +220,7 @@ impl Storage {
     /// Notes that the write `seq` of a record is durable.
     pub fn synced(&self, key: &StorageKey, seq: WriteSeq) {
         let is_shown = self.records(key).synced(key, seq, self.options);
+        self.last_durable.fetch_max(seq.0, Ordering::Release);
         self.pages.cache.synced(seq);
         if is_shown {
             self.watchers.changed(key);
@@ -233,7 +238,7 @@ impl Storage {
         drop(wiping);
         for &(bucket, partition) in parts {
             stripes.iter_mut().for_each(|records| records.forget(bucket, partition));
-            lock(&self.trees).empty((bucket, partition));
+            lock(&self.trees).empty((bucket, partition), seq);
             self.logs.with((bucket, partition), |log| log.wiped(seq));
             self.prefixes.wipe((bucket, partition));
             self.expired.wipe((bucket, partition));
@@ -246,6 +251,7 @@ impl Storage {
     pub fn wiped(&self, seq: WriteSeq) {
         let mut wiping = lock(&self.wiping);
         wiping.retain(|_, last| *last > seq);
+        self.last_durable.fetch_max(seq.0, Ordering::Release);
         self.is_wiping.store(!wiping.is_empty(), Ordering::Release);
     }
 
@@ -364,7 +370,7 @@ impl<D: Tables> RecordStore for Access<'_, D> {
         };
         log.inspect(|log| log.written(written.0, key, is_logged, record.is_unfinished()));
         if let Some(difference) = difference {
-            lock(&self.storage.trees).change(key.part(), difference);
+            lock(&self.storage.trees).change(key.part(), difference, written.0);
             self.storage.prefixes.change(key, difference.usage);
             self.storage.expired.change(key, &difference);
         }

@@ -36,7 +36,7 @@ use quorate_protocol::{BucketId, BucketProperties, Context, Level, OpId, SealedC
 
 pub use self::draft::Draft;
 pub use self::query::query;
-pub use self::read::{Newest, copy, read, read_newest, read_observed, scan};
+pub use self::read::{Newest, copy, count, read, read_newest, read_observed, scan};
 pub use self::transaction::{Checked, check_commit, commit, settle};
 pub use self::watch::follow;
 pub use self::write::{change, check_batch, forwarded, outcome, write, write_many};

@@ -56,6 +56,8 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         TaskRequest::Range(request) => scan::answer(node, request).await,
         TaskRequest::RangeTo(end, it) => scan::answer(node, it.with(end, None)).await,
         TaskRequest::RangeShare(bytes, end, it) => scan::answer(node, it.with(end, Some(bytes))).await,
+        TaskRequest::RangeUnless(it) => scan::equal::answer(node, *it).await.map(TaskResponse::Differences),
+        TaskRequest::Census(request) => scan::count::answer(node, &request).await.map(TaskResponse::Census),
         TaskRequest::ReadWithin(read) => Box::pin(bounded::answer(node, *read)).await,
         TaskRequest::Confirm(claims) => {
             Ok(TaskResponse::Confirmed(Box::pin(read_many::confirm(node, &claims, false)).await))
@@ -98,12 +100,8 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         }
         TaskRequest::Gateway(message) => Ok(TaskResponse::Gateway(to_gateway(node, from, &message))),
         TaskRequest::Poll(request) => Box::pin(sync::poll::answer(node, request)).await.map(TaskResponse::Poll),
-        TaskRequest::Changes(request) => {
-            Box::pin(feed::replica::answer(node, *request)).await.map(TaskResponse::Changes)
-        }
-        TaskRequest::Witness(request) => {
-            Box::pin(feed::replica::testify(node, *request)).await.map(TaskResponse::Changes)
-        }
+        TaskRequest::Changes(it) => Box::pin(feed::replica::answer(node, *it)).await.map(TaskResponse::Changes),
+        TaskRequest::Witness(it) => Box::pin(feed::replica::testify(node, *it)).await.map(TaskResponse::Changes),
         TaskRequest::Quiet(request) => Box::pin(feed::quiet::answer(node, &request)).await.map(TaskResponse::Quiet),
         TaskRequest::Holds(seen) => Ok(TaskResponse::Holds(feed::rollback::holds(node, seen))),
         TaskRequest::View => Ok(TaskResponse::View(Box::new(healing::view(node)))),

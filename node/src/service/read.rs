@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt};
 use quorate_protocol::api::message::{
-    Expiry, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, Sibling,
+    CountReply, Expiry, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, Sibling,
 };
+use quorate_protocol::api::range::Range;
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::paxos::Token;
@@ -200,27 +201,11 @@ pub async fn copy(node: &Node<impl Env>, id: BucketId, key: Bytes) -> Result<Vec
 /// The request is refused, or its level was not reached for some partition.
 pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanReply, Failure> {
     let (begun, _permit) = (node.now(), admit_weak(node)?);
-    let ScanRequest { range, with_values, keys_max, partition: only, finishes, shows_newest, .. } = request;
-    let (bucket, layout) = (bucket(node, request.bucket)?, node.layout());
-    let keyspace = layout.keyspace(bucket.id).ok_or(Refusal::UnknownBucket)?;
-    let exists = |partition| layout.of_part((keyspace, partition)).is_some();
-    if !only.is_none_or(exists) {
-        return Err(Refusal::Malformed.into());
-    }
-    let mut partitions = range.partitions(layout.partitions());
-    partitions.retain(|partition| only.map_or_else(|| exists(*partition), |only| *partition == only));
+    let ScanRequest { with_values, finishes, shows_newest, .. } = request;
+    let (bucket, deadline) = (bucket(node, request.bucket)?, deadline(node, begun, request.micros_left));
     let level = request.level.unwrap_or_else(|| node.placement.default_level(&bucket));
-    let deadline = deadline(node, begun, request.micros_left);
-    let prefix = range.prefix.clone();
-    let request = RangeRequest {
-        epoch: node.epoch(),
-        bucket: keyspace,
-        partitions,
-        range,
-        wanted: if with_values { Wanted::Values } else { Wanted::Digests },
-        keys_max,
-        bytes_max: None,
-    };
+    let request = range_request(node, request)?;
+    let (keyspace, prefix) = (request.bucket, request.range.prefix.clone());
     let page = page(node, request, (level, finishes && with_values), deadline, |bytes| reserve(node, bytes)).await;
     let detail = Detail::new(keyspace, &prefix, page.as_ref().ok().map(|page| &page.receipt));
     node.env.observe(Event::Answered(Op::Scan, level, begun, Ending::of(&page), &detail));
@@ -242,6 +227,49 @@ pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanRep
     };
     let keys = page.keys.into_iter().map(|(key, found)| ScannedKey { found: found.map(|it| value(&key, it)), key });
     Ok(ScanReply { keys: keys.collect(), next: page.next, receipt: page.receipt })
+}
+
+/// Counts the keys of a bucket, as far as one request can.
+///
+/// # Errors
+/// As for [`scan`]. A range that is not the whole bucket is refused.
+pub async fn count(node: &Node<impl Env>, request: ScanRequest) -> Result<CountReply, Failure> {
+    let (begun, _permit) = (node.now(), admit_weak(node)?);
+    if request.range != Range::default() || request.with_values {
+        return Err(Refusal::Malformed.into());
+    }
+    let (bucket, deadline) = (bucket(node, request.bucket)?, deadline(node, begun, request.micros_left));
+    let level = request.level.unwrap_or_else(|| node.placement.default_level(&bucket));
+    let hides = request.shows_newest && bucket.show_newest;
+    let request = range_request(node, request)?;
+    let keyspace = request.bucket;
+    let counted = super::scan::count::count(node, request, (level, hides), deadline).await;
+    node.env.observe(Event::Answered(
+        Op::Scan,
+        level,
+        begun,
+        Ending::of(&counted),
+        &Detail::new(keyspace, &Bytes::new(), None),
+    ));
+    if node.layout().is_retired(keyspace) {
+        return Err(Refusal::UnknownBucket.into());
+    }
+    counted
+}
+
+/// What the replicas are asked for a client's scan.
+fn range_request(node: &Node<impl Env>, request: ScanRequest) -> Result<RangeRequest, Refusal> {
+    let (only, layout) = (request.partitions(), node.layout());
+    let ScanRequest { bucket, range, with_values, keys_max, .. } = request;
+    let keyspace = layout.keyspace(bucket).ok_or(Refusal::UnknownBucket)?;
+    let exists = |partition| layout.of_part((keyspace, partition)).is_some();
+    if !only.as_ref().is_none_or(|only| exists(*only.end())) {
+        return Err(Refusal::Malformed);
+    }
+    let mut partitions = range.partitions(layout.partitions());
+    partitions.retain(|partition| only.as_ref().map_or_else(|| exists(*partition), |only| only.contains(partition)));
+    let wanted = if with_values { Wanted::Values } else { Wanted::Digests };
+    Ok(RangeRequest { epoch: node.epoch(), bucket: keyspace, partitions, range, wanted, keys_max, bytes_max: None })
 }
 
 /// Estimates how many changes of a key a client with this context has missed. Zero if it has seen all live values.

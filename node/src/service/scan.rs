@@ -1,5 +1,7 @@
 //! Range scan: runs the state machine of [`mod@page`] for one page, and serves the range requests of peers.
 
+pub(super) mod count;
+pub mod equal;
 pub mod held;
 pub mod listing;
 pub mod page;
@@ -11,15 +13,19 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_protocol::api::failure::{Failure, Reason, ReplicaStatus};
 use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::{BucketId, Level, Tick};
-use quorate_ring::{NodeId, PartitionId};
+use quorate_ring::{NodeId, PartitionId, RingEpoch};
 
 use super::former_replicas;
 use crate::coordinator::request::{Operation, Request};
 use crate::env::{Disk, Event};
+use crate::membership::placement::Map;
 use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
 use crate::replica::disk_latency;
 use crate::replica::pages::fetch::whole;
+use crate::replica::storage::Census;
+use crate::service::scan::equal::{OwnFirst, OwnPage};
 use crate::service::scan::held::{HeldKey, HeldPage, KEYS_MAX, PAGE_BYTES, Wanted, may_list};
 use crate::service::scan::page::{Found, HEDGE_FACTOR, Scan, ScanEffect, ScanInput, ScanPage, ScanPlan, has_moved};
 use crate::{Env, Node, coordinator};
@@ -108,28 +114,30 @@ async fn attempt<M>(
     let read_micros = listing::read_micros(node, &plan);
     let mut scan = Scan::new(plan, node.now()).map_err(|invalid| Failure::refused(Reason::InvalidLevel(invalid)))?;
     let (mut work, mut effects, mut memory) = (FuturesUnordered::new(), Vec::new(), Vec::new());
-    let (mut input, mut reserved) = (ScanInput::Start, Vec::new());
+    scan.step(node.now(), ScanInput::Start, &mut effects);
+    let (mut own_first, mut reserved) = (OwnFirst::new(node, &mut effects), BTreeMap::new());
     loop {
-        scan.step(node.now(), input, &mut effects);
         for effect in effects.drain(..) {
             match effect {
                 ScanEffect::Finish(answer) => return answer,
-                ScanEffect::Ask { ref limit, .. } => {
+                ScanEffect::Ask { question, ref limit, .. } => {
                     memory.push(reserve(limit.bytes)?);
-                    reserved.push(limit.bytes);
+                    reserved.insert(question, limit.bytes);
                 }
                 ScanEffect::Read(_) | ScanEffect::SetTimer(..) => {}
             }
             let within = read_micros.filter(|_| matches!(effect, ScanEffect::Read(_)));
             let deadline = within.map_or(deadline, |micros| deadline.min(node.now().after(micros)));
-            work.push(carry_out(node, request, (level, deadline), effect));
+            work.push(carry_out(node, request, (level, deadline), effect, own_first.own.clone()));
         }
-        input = work.next().await.expect("its deadline ends it");
+        let input = work.next().await.expect("its deadline ends it");
         if let ScanInput::Held(question, Ok(page)) = &input {
             // The last key of a replica's page may be far larger than the replica's share.
             let bytes: usize = page.keys.iter().map(HeldKey::bytes).sum();
-            memory.push(reserve(bytes.saturating_sub(reserved[*question]))?);
+            memory.push(reserve(bytes.saturating_sub(reserved[question]))?);
         }
+        own_first.hear(node, request.bucket, &input, &mut effects);
+        scan.step(node.now(), input, &mut effects);
     }
 }
 
@@ -159,15 +167,21 @@ async fn carry_out(
     request: &RangeRequest,
     (level, deadline): (Level, Tick),
     effect: ScanEffect,
+    own: Option<Arc<OwnPage>>,
 ) -> ScanInput {
     match effect {
         ScanEffect::Ask { question, to, partitions, limit, behind } => {
             let (mut range, keys_max) = (request.range.clone(), limit.keys);
+            let own = own.filter(|_| behind.is_none() && equal::compares(node, to));
             behind.into_iter().for_each(|last| range.resume(last));
             let bytes_max = (limit.bytes < PAGE_BYTES).then_some(limit.bytes as u32);
             let request = RangeRequest { partitions, range, keys_max, bytes_max, ..*request };
             // Most effects are reads, which need far less memory than this.
-            ScanInput::Held(question, Box::pin(ask(node, to, request, deadline)).await)
+            let page = match own {
+                Some(own) => Box::pin(equal::ask(node, (to, &own), request, deadline)).await,
+                None => Box::pin(ask(node, to, request, deadline)).await,
+            };
+            ScanInput::Held(question, page)
         }
         ScanEffect::Read(key) => {
             let operation = Operation::Read { seen: None };
@@ -249,8 +263,7 @@ async fn read_own(node: &Node<impl Env>, mut request: RangeRequest) -> Result<He
     // Removes the partitions that this node may not list. Also returns the map that has decided.
     let refuse = |partitions: &mut Vec<PartitionId>, refused: &mut Vec<_>| {
         let map = node.placement.map();
-        let record = |partition| node.placement.partition(&map, map.bucket((bucket, partition))?, partition);
-        let check = |partition| may_list(&record(partition).ok_or(Refusal::UnknownBucket)?, epoch);
+        let check = |partition| check_listing(node, &map, (bucket, partition), epoch);
         partitions.retain(|partition| check(*partition).map_err(|why| refused.push((*partition, why))).is_ok());
         Arc::downgrade(&map)
     };
@@ -265,4 +278,25 @@ async fn read_own(node: &Node<impl Env>, mut request: RangeRequest) -> Result<He
     }
     refused.into_iter().for_each(|(partition, why)| page.refuse(partition, why));
     Ok(page)
+}
+
+/// Returns this replica's census of some partitions of a request. It says nothing of those that it may not list.
+fn census(node: &Node<impl Env>, request: &RangeRequest, partitions: &[PartitionId]) -> Result<Vec<Census>, Refusal> {
+    node.serves()?;
+    node.identity.verdict()?;
+    let (&RangeRequest { bucket, epoch, .. }, before) = (request, node.placement.map());
+    let mut all = node.storage.census(bucket, partitions, node.storage.last_durable());
+    // A partition may have been dropped meanwhile.
+    let is_same_map = Arc::ptr_eq(&before, &node.placement.map());
+    for (census, partition) in all.iter_mut().zip(partitions) {
+        if !is_same_map || check_listing(node, &before, (bucket, *partition), epoch).is_err() {
+            *census = Census::default();
+        }
+    }
+    Ok(all)
+}
+
+fn check_listing(node: &Node<impl Env>, map: &Map, part: StoredPart, epoch: RingEpoch) -> Result<(), Refusal> {
+    let record = map.bucket(part).and_then(|bucket| node.placement.partition(map, bucket, part.1));
+    may_list(&record.ok_or(Refusal::UnknownBucket)?, epoch)
 }

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use quorate_ring::{NodeId, PartitionId, RingEpoch};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -325,6 +327,9 @@ pub struct ScanRequest {
     pub range: Range,
     /// The partition to which the scan is limited, if any.
     pub partition: Option<PartitionId>,
+    /// How many partitions behind that one are scanned too. Only a gateway in the node's process can ask for any.
+    #[serde(skip)]
+    pub further_partitions: u16,
     /// Whether the reply should include the keys' values.
     pub with_values: bool,
     /// Most keys to return, at least one. A page may have fewer, or none, and not be the last.
@@ -338,6 +343,25 @@ pub struct ScanRequest {
     /// Leave out [hidden](crate::Siblings::is_hidden) values. Only a gateway in the node's process can ask for it.
     #[serde(skip)]
     pub shows_newest: bool,
+}
+
+impl ScanRequest {
+    /// The partitions to which the scan is limited, if any.
+    #[must_use]
+    pub fn partitions(&self) -> Option<RangeInclusive<PartitionId>> {
+        self.partition.map(|first| first..=PartitionId(first.0.saturating_add(self.further_partitions)))
+    }
+}
+
+/// The number of a bucket's keys, as far as one request has counted them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct CountReply {
+    /// The keys of all partitions that are not `left`.
+    pub keys: u64,
+    /// The partitions that only a scan can count.
+    pub left: Vec<PartitionId>,
+    /// How many keys the node has read. Quotas count them.
+    pub keys_read: u64,
 }
 
 /// A page of a scan.

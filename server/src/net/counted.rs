@@ -28,6 +28,8 @@ impl Message for ClientMessage<PeerRequest> {
                         TaskRequest::Replica(_)
                         | TaskRequest::Range(_)
                         | TaskRequest::RangeTo(..)
+                        | TaskRequest::RangeUnless(_)
+                        | TaskRequest::Census(_)
                         | TaskRequest::RangeShare(..),
                     ..
                 } => MessageKind::Request,
@@ -47,6 +49,8 @@ impl Message for Response<Unsent<PeerResponse>> {
                 TaskResponse::Replica(_)
                 | TaskResponse::Range(_)
                 | TaskResponse::Digests(_)
+                | TaskResponse::Differences(_)
+                | TaskResponse::Census(_)
                 | TaskResponse::Confirmed(_),
                 _,
             )))

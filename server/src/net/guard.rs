@@ -17,7 +17,9 @@ fn need(request: &Call) -> Need<'_> {
         Call::FeedDated { request, .. } => Need::read(request.bucket, &request.prefix),
         Call::Read { request } | Call::ReadBounded { request } => Need::read(request.bucket, &request.key),
         Call::Query { request } => Need::query(request),
-        Call::Scan { request } | Call::ScanTo { request, .. } => Need::read(request.bucket, &request.range.prefix),
+        Call::Scan { request } | Call::ScanTo { request, .. } | Call::Count { request } => {
+            Need::read(request.bucket, &request.range.prefix)
+        }
         Call::Copy { bucket, key } => Need::read(*bucket, key),
         Call::Follow { request } => Need::follow(&request.followed),
         Call::Write { request } => Need::write(request),
@@ -69,6 +71,7 @@ impl KvService {
             (_, Response::Scan(Ok(page)) | Response::ScanTo(Ok(page))) => {
                 Leaving::Read(answer.bytes(), page.keys.len())
             }
+            (_, Response::Count(Ok(counted))) => Leaving::Read(answer.bytes(), counted.keys_read as usize),
             (_, Response::FeedDated(Ok(Some((page, _))))) => Leaving::Read(answer.bytes(), page.events.len()),
             (
                 _,
@@ -114,6 +117,7 @@ fn reads_visible_receipt(call: &Call) -> bool {
 fn withheld(answer: Response) -> fn(Failure) -> Response {
     match answer {
         Response::Scan(_page) => |failure| Response::Scan(Err(failure)),
+        Response::Count(_) => |failure| Response::Count(Err(failure)),
         Response::ScanTo(_) => |failure| Response::ScanTo(Err(failure)),
         Response::FeedDated(_) => |failure| Response::FeedDated(Err(failure)),
         Response::ReadBounded(_) => |failure| Response::ReadBounded(Err(failure)),
@@ -139,6 +143,7 @@ fn refusal(request: &Call, reason: Reason) -> Answer {
         Call::ReadBounded { .. } => Response::ReadBounded(Err(failure)),
         Call::Query { .. } => Response::Query(Err(failure)),
         Call::Scan { .. } => Response::Scan(Err(failure)),
+        Call::Count { .. } => Response::Count(Err(failure)),
         Call::ScanTo { .. } => Response::ScanTo(Err(failure)),
         Call::Activity {} => Response::Activity(Err(failure)),
         Call::Follow { .. } => Response::Follow(Err(failure)),

@@ -32,10 +32,11 @@ use quorate_protocol::{BucketId, ProtocolVersion};
 use quorate_ring::NodeId;
 use quorate_rpc::activity::Activity;
 use quorate_rpc::kv::{
-    Act, ChangeReply, ChangeRequest, CommandRequest, CommitReply, CommitRequest, ConfirmRequest, Diagnostics, Doors,
-    FollowRequest, KeyValue, KeyValueRequest, KeyValueResponse, LayoutReply, LayoutRequest, LinkReport, MoveProgress,
-    NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, QueryReply, QueryRequest, ReadReply, ReadRequest,
-    ScanReply, ScanRequest, SettleRequest, Sibling, Status, TimeBounds, Topology, WriteReply, WriteRequest, Writes,
+    Act, ChangeReply, ChangeRequest, CommandRequest, CommitReply, CommitRequest, ConfirmRequest, CountReply,
+    Diagnostics, Doors, FollowRequest, KeyValue, KeyValueRequest, KeyValueResponse, LayoutReply, LayoutRequest,
+    LinkReport, MoveProgress, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, QueryReply, QueryRequest,
+    ReadReply, ReadRequest, ScanReply, ScanRequest, SettleRequest, Sibling, Status, TimeBounds, Topology, WriteReply,
+    WriteRequest, Writes,
 };
 use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
@@ -213,6 +214,10 @@ impl KeyValue for KvService {
     async fn scan_to(self, context: Context, mut request: ScanRequest, end: RangeEnd) -> Result<ScanReply, Failure> {
         request.range.end = end;
         self.scan(context, request).await
+    }
+
+    async fn count(self, _: Context, request: ScanRequest) -> Result<CountReply, Failure> {
+        Box::pin(service::count(self.serving()?, request)).await
     }
 
     async fn activity(self, _: Context) -> Result<Activity, Failure> {

@@ -5,6 +5,7 @@ mod buckets;
 pub(crate) mod chain;
 mod comparing;
 mod coordinator;
+mod counting;
 mod defects;
 mod dots;
 mod identity;

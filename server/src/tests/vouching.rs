@@ -39,6 +39,7 @@ async fn a_new_node_serves_no_client_and_is_no_replica() {
     let (bucket, partition) = (BucketId(0), PartitionId(0));
     let range = Range::default();
     let scan = ScanRequest {
+        further_partitions: 0,
         finishes: false,
         bucket,
         range: range.clone(),

@@ -1,7 +1,11 @@
 //! What version 22 adds: blind versions, offered writes, and the attempts that a replica has stored.
 
-use quorate_node::message::{TaskRequest, TaskResponse};
+use quorate_node::message::{RangeRequest, TaskRequest, TaskResponse};
+use quorate_node::replica::storage::Census;
 use quorate_node::service::read_many::Claims;
+use quorate_node::service::scan::equal::{Differences, Others, RangeUnless};
+use quorate_node::service::scan::held::{HeldPage, Wanted};
+use quorate_protocol::api::range::{Range, RangeEnd};
 use quorate_protocol::ids::Series;
 use quorate_protocol::membership::layout::LayoutChange;
 use quorate_protocol::paxos::claim::Claim;
@@ -12,7 +16,8 @@ use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::transaction::votes::{Part, Update};
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Actor, Body, BucketId, Context, Dot, KeyEpoch, Options, ProtocolVersion, Siblings, Version};
-use quorate_ring::{NodeId, RingEpoch};
+use quorate_ring::{NodeId, PartitionId, RingEpoch};
+use quorate_rpc::kv::{CountReply, KeyValueResponse};
 
 use super::{compare, key, layout, line, op};
 
@@ -47,9 +52,35 @@ fn the_bytes_of_version_22_are_frozen() {
     let claims = Claims { keyspace: BucketId(2), epoch: RingEpoch(7), micros_left: 9, claims };
     line(lines, "claims", &TaskRequest::Confirm(claims));
     line(lines, "confirmed", &TaskResponse::Confirmed(vec![true, false]));
+    scans(lines);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-22.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");
     }
     compare(lines, &std::fs::read_to_string(path).expect("the golden file is there"));
+}
+
+fn scans(lines: &mut String) {
+    let (partition, range) = (PartitionId(3), Range { prefix: key(), ..Range::default() });
+    let request = RangeRequest {
+        epoch: RingEpoch(7),
+        bucket: BucketId(2),
+        partitions: vec![partition],
+        range,
+        wanted: Wanted::Digests,
+        keys_max: 9,
+        bytes_max: None,
+    };
+    line(lines, "census asked", &TaskRequest::Census(request.clone()));
+    line(lines, "census", &TaskResponse::Census(vec![Census { hash: Some(300), keys: 5, is_exact: true }]));
+    let unless =
+        RangeUnless { request, end: RangeEnd::default(), bytes_max: Some(400), hashes: vec![(partition, 300)] };
+    line(lines, "range unless", &TaskRequest::RangeUnless(unless.into()));
+    let page = HeldPage { until: Some(key()), ..HeldPage::default() };
+    for (name, others) in
+        [("differences", Others::Held(page.clone())), ("differences of digests", Others::Digests(page.into()))]
+    {
+        line(lines, name, &TaskResponse::Differences(Differences { equal: vec![partition], others }));
+    }
+    line(lines, "counted", &KeyValueResponse::Count(Ok(CountReply { keys: 300, left: vec![partition], keys_read: 4 })));
 }

@@ -79,7 +79,7 @@ def test_dbsize_reads_all_keys_only_of_a_small_bucket(tmp_path):
         load(nodes, range(700, 10_100))
         before = nodes.metric("quorate_keys_scanned")
         assert redis("DBSIZE") == 10_100
-        assert 0 < nodes.metric("quorate_keys_scanned") - before < 100
+        assert nodes.metric("quorate_keys_scanned") - before < 100
 
 
 def test_dbsize_is_exact_after_most_keys_have_expired(tmp_path):

@@ -3,10 +3,11 @@
 //! **Promise.** That of Redis: a key that is there from the first `SCAN` to the last is returned, perhaps more than
 //! once, and the scan ends. This holds whichever nodes the calls go to.
 //!
-//! A cursor is a number, too short for a key. So a scan goes partition by partition, and the low bits of the cursor
-//! name the partition. The node remembers the last key under the whole number. A node that does not know the number
-//! begins that partition again, in the order of the keys' hashes. A hash fits into the cursor, so every node can go on
-//! from there. Each such call reads all keys of the partition; for a partition of a usual size one call is enough.
+//! A cursor is a number, too short for a key. So a scan goes through the partitions, as many at a time as have the keys
+//! of one call, and the low bits of the cursor name the first of them. If a call ends within those partitions, the node
+//! remembers the last key under the whole number. A node that does not know the number begins the first partition
+//! again, in the order of the keys' hashes. A hash fits into the cursor, so every node can go on from there. Each such
+//! call reads all keys of the partition; for a partition of a usual size one call is enough.
 //!
 //! A pattern that begins with a prefix may have no more keys than one call returns. One ordered scan finds that out.
 //!
@@ -31,17 +32,14 @@ use crate::redis::resp::{Answer, Error, REPLY_BYTES_MAX, Reply, SYNTAX, TOO_LONG
 /// Most keys that one call takes from one partition.
 const COUNT_MAX: usize = 16_384;
 
-/// The nodes' counts include keys that have just expired. So `DBSIZE` asks for those counts only if a few partitions
+/// The nodes' estimates include keys that have just expired. So `DBSIZE` asks for one only if a few partitions
 /// have this many keys each, or else if the bucket has `FIRST_KEYS`.
 const SAMPLED_KEYS: u64 = 8;
 const SAMPLED_PARTITIONS: u16 = 3;
 const FIRST_KEYS: u64 = 500;
 
-/// `DBSIZE` reads all keys unless the nodes' counts are higher than this number.
+/// `DBSIZE` reads all keys unless the estimate is higher than this number.
 const EXACT_KEYS_MAX: u64 = 10_000;
-
-/// Partitions that are read at a time where keys are few.
-const AT_ONCE_MAX: usize = 16;
 
 /// JavaScript counts exactly up to here.
 const CURSOR_MAX: u64 = 1 << 53;
@@ -155,7 +153,9 @@ impl Caller {
 
     async fn count(&self) -> Result<u64, Error> {
         let bucket = self.bucket_for_scans();
-        // These scans also check that the caller may read the whole bucket.
+        if let Some(counted) = bucket.keys().count_at_once().await?.filter(|counted| counted.left.is_empty()) {
+            return Ok(counted.keys);
+        }
         let sampled = 0..SAMPLED_PARTITIONS.min(self.gateway.client.ring().partitions().count());
         let sample = |partition| bucket.keys().partition(PartitionId(partition)).limit(SAMPLED_KEYS).count();
         if try_join_all(sampled.map(sample)).await?.into_iter().any(|keys| keys < SAMPLED_KEYS) {
@@ -166,14 +166,14 @@ impl Caller {
         }
         Ok(match self.gateway.node.estimate_keys(bucket.name()).await {
             Some(estimate) if estimate > EXACT_KEYS_MAX => estimate,
-            _ => bucket.keys().count().await?,
+            _ => bucket.keys().count_by_scan().await?,
         })
     }
 
     /// About `count` keys from the cursor on, and the next cursor.
     async fn page(&self, cursor: u64, prefix: &[u8], count: usize) -> Result<(u64, Vec<Bytes>), Error> {
-        let mut after = self.gateway.cursors.get(&cursor);
-        let is_forgotten = after.is_none() && cursor >= SLOTS.into();
+        let remembered = self.gateway.cursors.get(&cursor);
+        let is_forgotten = remembered.is_none() && cursor >= SLOTS.into();
         let (all, first) = (self.gateway.client.ring().partitions(), (cursor % u64::from(SLOTS)) as u16);
         let mut partitions = match all.of_prefix(prefix) {
             Some(PartitionId(only)) => only.max(first)..only + 1,
@@ -185,32 +185,35 @@ impl Caller {
                 return Ok((0, few));
             }
         }
-        let (mut found, mut at_once, end) = (Vec::new(), 1, partitions.end);
+        let (mut found, end) = (Vec::new(), partitions.end);
         if is_forgotten && partitions.contains(&first) {
             let from = u16::try_from(cursor / u64::from(SLOTS)).unwrap_or(0);
             let (next, keys) = self.by_hash(first, prefix, from).await?;
             let within = |hash| u64::from(hash) * u64::from(SLOTS) + u64::from(first);
             return Ok((next.map_or(((first + 1) % end).into(), within), keys));
         }
-        while !partitions.is_empty() {
-            let read = |partition| self.of_partition(partition, prefix, after.take(), count);
-            let reads: Vec<_> = partitions.by_ref().take(at_once).map(read).collect();
-            for (partition, keys) in try_join_all(reads).await? {
-                let last = keys.get(count - 1).cloned();
-                found.extend(keys);
-                if let Some(last) = last {
-                    let slots = u64::from(SLOTS);
-                    let cursor = rand::random_range(HASHES..CURSOR_MAX / slots) * slots + u64::from(partition);
-                    self.gateway.cursors.insert(cursor, Bytes::copy_from_slice(&last), 1);
-                    return Ok((cursor, found));
-                }
-                if found.len() >= count {
-                    return Ok((((partition + 1) % end).into(), found));
-                }
+        let usual = || count.div_ceil(self.gateway.node.keys_per_partition(self.bucket_id(self.db)).max(1));
+        let mut at_once = remembered.as_ref().map_or_else(usual, |(at_once, _)| *at_once);
+        let mut after = remembered.map(|(_, last)| last);
+        while !partitions.is_empty() && 2 * found.len() < count {
+            let (first, last) = (partitions.start, partitions.start + (at_once.min(partitions.len()) - 1) as u16);
+            // Several partitions have about `count` keys, and should end within this call.
+            let limit = if first == last || after.is_some() { count } else { count + count / 2 };
+            let next_at_once = if after.is_some() { usual() } else { 2 * at_once };
+            let scan = self.bucket_for_scans().keys().partitions(PartitionId(first)..=PartitionId(last));
+            let scan = after.take().into_iter().fold(scan, |scan, key| scan.after(key));
+            let keys = self.collect(scan.prefix(prefix).limit(limit as u64)).await?;
+            let cut = keys.get(limit - 1).map(|key| Bytes::copy_from_slice(key));
+            found.extend(keys);
+            if let Some(cut) = cut {
+                let slots = u64::from(SLOTS);
+                let cursor = rand::random_range(HASHES..CURSOR_MAX / slots) * slots + u64::from(first);
+                self.gateway.cursors.insert(cursor, (at_once, cut), 1);
+                return Ok((cursor, found));
             }
-            at_once = (2 * at_once).min(AT_ONCE_MAX);
+            (partitions.start, at_once) = (last + 1, next_at_once);
         }
-        Ok((0, found))
+        Ok((if partitions.is_empty() { 0 } else { partitions.start.into() }, found))
     }
 
     /// The keys of a partition with the lowest hashes `from` one on, and the first hash that is left out.
@@ -235,17 +238,6 @@ impl Caller {
             }
         }
         Ok((next, found.into_values().flat_map(|(alike, _held)| alike).collect()))
-    }
-
-    async fn of_partition(
-        &self,
-        partition: u16,
-        prefix: &[u8],
-        after: Option<Bytes>,
-        limit: usize,
-    ) -> Result<(u16, Vec<Bytes>), Error> {
-        let scan = self.bucket_for_scans().keys().partition(PartitionId(partition)).prefix(prefix).limit(limit as u64);
-        Ok((partition, self.collect(after.into_iter().fold(scan, |scan, key| scan.after(key))).await?))
     }
 
     async fn collect(&self, scan: Scan<Bytes>) -> Result<Vec<Bytes>, Error> {

@@ -1,6 +1,7 @@
 //! Scrubs, prefix counts and expiry counts under simulation. All read records while clients change them.
 
 use bytes::Bytes;
+use quorate_anti_entropy::index::is_doubtful;
 use quorate_anti_entropy::merkle::KeyCounts;
 use quorate_node::env::{Clock, Disk};
 use quorate_node::repair::scrub;
@@ -37,7 +38,7 @@ impl Node {
     }
 
     /// Whether each complete counter, in memory and in the journal, equals what the records give. An expiry
-    /// counter has its key once or not at all, and no key without an expiry.
+    /// counter has its key once or not at all, and no key without an expiry. An exact census has no doubtful key.
     pub(super) fn has_true_prefix_counts(&self, options: &Options) -> bool {
         let journal = self.disk.current().replay().prefixes;
         Key::all(options).all(|key| {
@@ -45,7 +46,11 @@ impl Node {
             let held = record.map(|record| KeyCounts::of(stored.key(), record).usage()).unwrap_or_default();
             let expires = record.is_some_and(|record| record.eventual.expires_ms().is_some());
             let expired = self.node().storage.expired.of(stored.part(), b"").unwrap_or_default();
-            (expired == Usage::default() || (expires && expired == held))
+            let storage = &self.node().storage;
+            let census = storage.census(stored.bucket(), &[stored.partition()], storage.last_durable())[0];
+            let is_true = || census.keys == held.keys && !record.is_some_and(is_doubtful);
+            (!census.is_exact || census.hash.is_none() || is_true())
+                && (expired == Usage::default() || (expires && expired == held))
                 && self.node().storage.prefixes.of(stored.part()).iter().all(|(_, counted)| *counted == held)
                 && journal.get(&stored.part()).is_none_or(|all| all.values().all(|counted| *counted == held))
         })

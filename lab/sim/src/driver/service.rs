@@ -54,6 +54,7 @@ impl Node {
                 Request::List(range) => Box::pin(service::scan::listing::list(node, range)).await.map(Reply::List),
                 Request::Outcome(request) => Box::pin(service::outcome(node, request)).await.map(Reply::Outcome),
                 Request::Scan(request) => Box::pin(service::scan(node, request)).await.map(Reply::Scan),
+                Request::Count(request) => Box::pin(service::count(node, request)).await.map(Reply::Count),
                 Request::Settle(request) => Box::pin(service::settle(node, request)).await.map(Reply::Outcome),
                 Request::Snapshot(id, it) => Box::pin(snapshot::serve(node, id, it)).await.map(Reply::Snapshot),
                 Request::Commit(request) => match service::check_commit(node, request) {

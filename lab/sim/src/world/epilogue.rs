@@ -115,6 +115,7 @@ impl World {
 
     fn missed_by_scan(&mut self, value: &Bytes, node: NodeId) -> Option<Violation> {
         let scan = ScanRequest {
+            further_partitions: 0,
             bucket: BUCKET,
             range: Range::default(),
             partition: None,

@@ -5,7 +5,7 @@ use quorate_protocol::api::failure::Failure;
 use quorate_ring::NodeId;
 
 use super::{Event, World};
-use crate::call::{Caller, Reply, Request};
+use crate::call::{Caller, Reply};
 use crate::judge::Violation;
 use crate::scan::{SCANNERS, Scanned, Scanner, judge};
 
@@ -47,7 +47,7 @@ impl World {
         }
         let ((request, asked), to) = (machine.ask(now, micros_left), machine.pick(&nodes));
         self.schedule(now.after(micros_left), Event::Scan { scanner, asked });
-        self.ask((client, Caller::Scanner(scanner)), asked, to, Request::Scan(request));
+        self.ask((client, Caller::Scanner(scanner)), asked, to, request);
     }
 
     /// A page has come, or will not.
@@ -57,15 +57,18 @@ impl World {
             return;
         }
         let asked = machine.answered();
-        let wait = match answer {
-            Ok(Reply::Scan(page)) => match machine.take(self.now, page) {
-                Some(scan) => {
-                    self.scans.done.push(scan);
-                    machine.pause()
-                }
-                None => 0,
-            },
-            _ => RETRY_MICROS,
+        let taken = match answer {
+            Ok(Reply::Scan(page)) => Some(machine.take(self.now, page)),
+            Ok(Reply::Count(counted)) if counted.left.is_empty() => Some(machine.take_count(self.now, counted.keys)),
+            _ => None,
+        };
+        let wait = match taken {
+            Some(Some(scan)) => {
+                self.scans.done.push(scan);
+                machine.pause()
+            }
+            Some(None) => 0,
+            None => RETRY_MICROS,
         };
         self.schedule(self.now.after(wait), Event::Scan { scanner, asked });
     }

@@ -220,8 +220,7 @@ async fn count_page(node: &Node<impl Env>, part: StoredPart) -> Option<()> {
             }
         }
     }
-    // The index may show a write that is not counted yet. Such a write holds its key's lock until it is.
-    node.storage.stripes.iter().for_each(|stripe| drop(lock(stripe)));
+    node.storage.let_writes_end();
     node.storage.expired.with(part, |counter| counter.add(page, &end))
 }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_anti_entropy::index::is_doubtful;
 use quorate_anti_entropy::merkle::{Difference, MerkleTrees, Tree, journal, leaf};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
@@ -13,6 +14,7 @@ use quorate_protocol::{BucketId, KeyRecord};
 use quorate_ring::PartitionId;
 
 use super::Storage;
+use super::census::AllNotes;
 use crate::env::{Disk, Tables, Write};
 use crate::replica::write_queue::WriteSeq;
 use crate::task::lock;
@@ -26,7 +28,8 @@ const EVERY: u64 = 1_000_000;
 
 #[derive(Debug)]
 pub(super) struct Trees {
-    trees: MerkleTrees,
+    pub(super) trees: MerkleTrees,
+    pub(super) notes: AllNotes,
     /// Changes in the journal since the last checkpoint.
     changes: u64,
     /// How often each tree was wiped or counted. A count that began before that is void.
@@ -35,15 +38,17 @@ pub(super) struct Trees {
 
 impl Trees {
     pub(super) fn new(trees: MerkleTrees, changes: u64) -> Self {
-        Self { trees, changes, resets: BTreeMap::new() }
+        Self { notes: AllNotes::new(&trees), trees, changes, resets: BTreeMap::new() }
     }
 
-    pub(super) fn change(&mut self, part: StoredPart, difference: Difference) {
+    pub(super) fn change(&mut self, part: StoredPart, difference: Difference, seq: WriteSeq) {
+        self.notes.change(part, &difference, seq);
         self.changes = self.changes.saturating_add(1);
         self.trees.change(part, difference);
     }
 
-    pub(super) fn empty(&mut self, part: StoredPart) {
+    pub(super) fn empty(&mut self, part: StoredPart, seq: WriteSeq) {
+        self.notes.wipe(part, seq);
         *self.resets(part) += 1;
         self.trees.empty(part.0, part.1);
     }
@@ -63,6 +68,8 @@ pub struct Count {
     pending: BTreeSet<Bytes>,
     then: Tree,
     found: Tree,
+    /// How many more doubtful keys were found than the notes had at the start. It wraps.
+    doubtful: u64,
 }
 
 impl Count {
@@ -70,6 +77,7 @@ impl Count {
     pub fn add(&mut self, key: &[u8], record: &KeyRecord) {
         if !self.pending.contains(key) {
             self.found.add(key, record);
+            self.doubtful = self.doubtful.wrapping_add(is_doubtful(record).into());
         }
     }
 }
@@ -93,7 +101,8 @@ impl Storage {
         let stripes = self.lock_all();
         let resets = (!self.is_wiping(part)).then(|| *lock(&self.trees).resets(part));
         let then = self.with_trees(|trees| trees.copy(part));
-        let mut count = Count { part, resets, pending: BTreeSet::new(), then, found: Tree::default() };
+        let doubtful = lock(&self.trees).notes.of(part).doubtful.wrapping_neg();
+        let mut count = Count { part, resets, pending: BTreeSet::new(), then, found: Tree::default(), doubtful };
         for (key, record) in stripes.iter().flat_map(|records| records.pending_writes(part.0, part.1)) {
             count.add(key.key(), record);
             count.pending.insert(Bytes::copy_from_slice(key.key()));
@@ -102,7 +111,8 @@ impl Storage {
     }
 
     /// Ends a count. Unless the part `is_readable`, it is left without a hash.
-    pub fn end_count(&self, disk: &mut impl Tables, Count { part, resets, then, found, .. }: Count, is_readable: bool) {
+    pub fn end_count(&self, disk: &mut impl Tables, count: Count, is_readable: bool) {
+        let Count { part, resets, then, found, doubtful, .. } = count;
         let mut locked = lock(&self.trees);
         if resets != Some(*locked.resets(part)) {
             return;
@@ -110,6 +120,8 @@ impl Storage {
         let had_hash = locked.trees.counted_keys(part.0, part.1).is_some();
         let has_changed = if is_readable {
             *locked.resets(part) += 1;
+            let notes = locked.notes.of(part);
+            (notes.doubtful, notes.is_unread) = (notes.doubtful.wrapping_add(doubtful), false);
             locked.trees.counted(part, &then, &found)
         } else {
             locked.trees.forget(part);

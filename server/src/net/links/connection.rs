@@ -223,6 +223,8 @@ pub(crate) async fn ask(
         request,
         TaskRequest::Range(_)
             | TaskRequest::RangeTo(..)
+            | TaskRequest::RangeUnless(_)
+            | TaskRequest::Census(_)
             | TaskRequest::RangeShare(..)
             | TaskRequest::ReadWithin(_)
             | TaskRequest::Quiet(_)
