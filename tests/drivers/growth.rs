@@ -303,15 +303,24 @@ fn check(kind: &str, few: Cost, many: Cost, nodes: f64) {
     at_most("messages", many.messages, messages);
     // The coordinator of a scan has no copy of its own any more, and each node reads a little more than its share.
     let (bytes, records) = if rounds > 0.0 { (4.0, 1.75) } else { (1.1, 1.0) };
-    // With three nodes a scan at `one` sends nothing, so its keys and values stand for the bytes.
-    let few_bytes = if kind == "scan of 1,000 at one" { 110.0 * few.records } else { few.bytes };
+    // With three nodes a scan reads one replica, and sends no key. So what one peer would send stands for the bytes, and
+    // what all replicas of the level would read stands for the records.
+    let (few_bytes, few_records) = match kind {
+        "scan of 1,000 at one" => (110.0 * few.records, few.records),
+        "count of 4,000" | "Redis KEYS of 10" | "Redis SCAN of 10" => (23.0 * few.records, 2.0 * few.records),
+        _ if kind.starts_with("scan") || kind.starts_with("start of a watch") => {
+            (184.0 * few.records, 2.0 * few.records)
+        }
+        _ => (few.bytes, few.records),
+    };
     at_most("bytes", many.bytes, bytes * few_bytes + 50.0 + 600.0 * forwards + 300.0 * nodes * rounds);
-    at_most("records", many.records, records * few.records + 0.5 + 2.0 * forwards + nodes * rounds / 2.0);
+    at_most("records", many.records, records * few_records + 0.5 + 2.0 * forwards + nodes * rounds / 2.0);
     if partitions == 0.0 {
         at_most("hops", many.hops, few.hops + 0.5 + forwards + 1.5 * rounds);
     }
     if kind.starts_with("scan of 1,000") {
         at_most("records", many.records, 3_500.0);
+        at_most("records at three nodes", few.records, 1_100.0);
     }
     if kind.ends_with("at one") {
         // The idle cluster sends a few bytes at other moments than it was measured to.
