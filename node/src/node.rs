@@ -11,7 +11,7 @@ use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::membership::rebalance::Rebalancer;
 use quorate_protocol::notes::Mark;
-use quorate_protocol::paxos::{Ballot, Ballots, Confirmation, Confirmed};
+use quorate_protocol::paxos::{Ballot, Ballots, Confirmation};
 use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{BootId, ClientId, KeyEpoch, OpId, Options, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PlacementError};
@@ -20,6 +20,7 @@ use crate::admission::auth::Logins;
 use crate::admission::in_flight::InFlight;
 use crate::admission::memory::Budget;
 use crate::admission::quota;
+use crate::coordinator::confirmed::SharedConfirmed;
 use crate::coordinator::deferred::Deferred;
 use crate::coordinator::relay;
 use crate::coordinator::shards::Shards;
@@ -97,7 +98,7 @@ pub struct Node<E: Env> {
     pub shards: Shards<E>,
     /// The source of ballots as it was at the start, and the last ballot counter used since then.
     ballots: (Ballots, AtomicU64),
-    pub(crate) confirmed: Confirmed,
+    pub(crate) confirmed: SharedConfirmed,
     pub(crate) transactions: Transactions,
     pub(crate) snapshots: Snapshots,
 
@@ -261,7 +262,7 @@ impl<E: Env> Node<E> {
             gateway: Mutex::default(),
             shards: Shards::new(settings.shards),
             ballots: (boot.last.ballots(id, options), 0.into()),
-            confirmed: Confirmed::default(),
+            confirmed: SharedConfirmed::default(),
             transactions: Transactions::default(),
             snapshots: Snapshots::default(),
             sync_now: Signal::default(),

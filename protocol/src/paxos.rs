@@ -36,6 +36,6 @@ pub mod volatile;
 
 pub use acceptor::{Accepted, Past, PaxosRecord};
 pub use ballot::{Ballot, Ballots};
-pub use confirmed::{Confirmation, Confirmed};
+pub use confirmed::{Confirmation, Confirmations, Confirmed};
 pub use message::{PaxosReply, PaxosRequest};
 pub use state::{Change, Expect, Function, PaxosState, Token};

@@ -303,8 +303,8 @@ fn check(kind: &str, few: Cost, many: Cost, nodes: f64) {
     at_most("messages", many.messages, messages);
     // The coordinator of a scan has no copy of its own any more, and each node reads a little more than its share.
     let (bytes, records) = if rounds > 0.0 { (4.0, 1.75) } else { (1.1, 1.0) };
-    // With three nodes a scan reads one replica, and sends no key. So what one peer would send stands for the bytes, and
-    // what all replicas of the level would read stands for the records.
+    // With three nodes a scan reads one replica, and sends no key. So the measure is what one peer would send, and
+    // what all replicas of the level would read.
     let (few_bytes, few_records) = match kind {
         "scan of 1,000 at one" => (110.0 * few.records, few.records),
         "count of 4,000" | "Redis KEYS of 10" | "Redis SCAN of 10" => (23.0 * few.records, 2.0 * few.records),

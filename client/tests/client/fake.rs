@@ -430,8 +430,9 @@ impl KeyValue for Server {
         Err(Reason::Overloaded.into())
     }
 
+    /// Leaves all partitions to the client.
     async fn count(self, _: context::Context, _: ScanRequest) -> Result<quorate_rpc::kv::CountReply, Failure> {
-        Err(Reason::Overloaded.into())
+        Ok(quorate_rpc::kv::CountReply { left: vec![quorate_ring::PartitionId(0)], ..Default::default() })
     }
 
     async fn diagnostics(self, _: context::Context) -> Result<quorate_rpc::kv::Diagnostics, Failure> {

@@ -27,6 +27,7 @@
 //! - *Upon an undecided reply to a strict read or write*: read the key at `linearizable` for it (`resolve`).
 
 pub(crate) mod commit_tracker;
+pub(crate) mod confirmed;
 pub(crate) mod deferred;
 mod effects;
 pub mod forwarding;

@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 use futures::StreamExt;
 use futures::future::{join, join_all, select};
 use futures::stream::FuturesUnordered;
+use quorate_protocol::paxos::Confirmations;
 use quorate_protocol::paxos::proposer::RecoveryJob;
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::transaction::votes::{KeyName, Transaction, Vote};

@@ -80,7 +80,7 @@ impl Scenario {
 
     /// None if the step has to wait.
     fn arrive(&self, world: &mut World, (key, op, change): &Step) -> Option<KeyResponse> {
-        let confirmed = Confirmed::default();
+        let mut confirmed = Confirmed::default();
         world.finished.iter().for_each(|id| confirmed.finish(*id));
         let author = Authorship { ballot: Ballot { counter: 1, ..Ballot::ZERO }, hlc: Hlc::at_ms(1), op: None };
         let state = world.keys.get(key).cloned().unwrap_or_default();

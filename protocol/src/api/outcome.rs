@@ -11,7 +11,7 @@ use crate::api::failure::Reason;
 use crate::paxos::dedup::{Lookup, Recorded};
 use crate::paxos::operation::{Decision, Done};
 use crate::paxos::state::Inapplicable;
-use crate::paxos::{Confirmed, PaxosState, Token};
+use crate::paxos::{Confirmations, PaxosState, Token};
 
 const APPLIED_EVENTUALLY: OutcomeReply = OutcomeReply::Applied { token: None, result: None };
 
@@ -70,7 +70,7 @@ impl OutcomeReply {
     /// Looks up an operation's outcome in the key's newest chosen state. An eventual write is found only while a live
     /// version has its id.
     #[must_use]
-    pub fn found(state: &PaxosState, op: &OpId, confirmed: &Confirmed) -> Self {
+    pub fn found(state: &PaxosState, op: &OpId, confirmed: &dyn Confirmations) -> Self {
         match state.once.look(op) {
             Lookup::Known(Recorded::Applied { token, result }) => Self::Applied { token: Some(token), result },
             Lookup::Known(Recorded::CasFailed { .. }) => Self::NotApplied(NotAppliedWhy::Conflict),

@@ -17,17 +17,13 @@
 //! Source: Lee et al., *RIFL* (SOSP'15), where clients acknowledge results and servers then forget them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ClientId, OpId};
 
-/// Most request slots whose confirmations a node keeps: a few megabytes.
-pub const SLOTS_MAX: usize = 65_536;
-
-/// Locks over which the request slots and transactions are spread.
-const SHARDS: usize = 16;
+/// Most request slots whose confirmations one [`Confirmed`] keeps.
+pub const SLOTS_MAX: usize = 4_096;
 
 /// A client's promise that no attempt in a request slot, up to this operation, can still be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -38,12 +34,9 @@ pub struct Confirmation {
     pub seq: u64,
 }
 
-/// The operations that clients have confirmed to a node since the node started. All threads of the node share it.
-#[derive(Debug, Default)]
-pub struct Confirmed([Mutex<Shard>; SHARDS]);
-
-#[derive(Debug, Default)]
-struct Shard {
+/// Some operations that clients have confirmed to a node since the node started.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Confirmed {
     /// The last confirmed operation of each request slot.
     last: BTreeMap<(ClientId, u16), u64>,
     /// The request slots, in the order of their first confirmation.
@@ -53,56 +46,55 @@ struct Shard {
 }
 
 impl Confirmed {
-    /// Notes what a client has confirmed. Beyond about [`SLOTS_MAX`], the oldest request slots are forgotten.
-    pub fn hear(&self, client: ClientId, confirmations: &[Confirmation]) {
+    /// Notes what a client has confirmed. Beyond [`SLOTS_MAX`], the oldest request slot is forgotten.
+    pub fn hear(&mut self, client: ClientId, confirmations: &[Confirmation]) {
         for Confirmation { lane, seq } in confirmations {
             let lane = (client, *lane);
-            let mut shard = self.shard(lane, 0);
-            if let Some(last) = shard.last.get_mut(&lane) {
+            if let Some(last) = self.last.get_mut(&lane) {
                 *last = (*last).max(*seq);
                 continue;
             }
-            if shard.order.len() >= SLOTS_MAX / SHARDS
-                && let Some(first) = shard.order.pop_front()
+            if self.order.len() >= SLOTS_MAX
+                && let Some(first) = self.order.pop_front()
             {
-                shard.last.remove(&first);
+                self.last.remove(&first);
             }
-            shard.last.insert(lane, *seq);
-            shard.order.push_back(lane);
+            self.last.insert(lane, *seq);
+            self.order.push_back(lane);
         }
     }
 
     /// Notes that all keys of a transaction have its outcome. If the node forgets that, a recovery job polls them
     /// again.
-    pub fn finish(&self, transaction: OpId) {
-        let finished = &mut self.shard((transaction.client, transaction.lane), transaction.seq).finished;
-        if finished[0].len() >= SLOTS_MAX / SHARDS {
-            *finished = [BTreeSet::new(), std::mem::take(&mut finished[0])];
+    pub fn finish(&mut self, transaction: OpId) {
+        if self.finished[0].len() >= SLOTS_MAX {
+            self.finished = [BTreeSet::new(), std::mem::take(&mut self.finished[0])];
         }
-        finished[0].insert(transaction);
+        self.finished[0].insert(transaction);
     }
+}
+
+/// What a proposer may ask about confirmations. A node spreads them over several [`Confirmed`].
+pub trait Confirmations {
+    /// Whether a request slot is confirmed up to this sequence number.
+    fn has(&self, lane: &(ClientId, u16), seq: u64) -> bool;
 
     /// Whether all keys of a transaction are known to have its outcome.
-    #[must_use]
-    pub fn is_finished(&self, transaction: &OpId) -> bool {
-        let shard = self.shard((transaction.client, transaction.lane), transaction.seq);
-        shard.finished.iter().any(|finished| finished.contains(transaction))
-    }
+    fn is_finished(&self, transaction: &OpId) -> bool;
 
     /// Whether this operation, or a later one of its request slot, is confirmed.
-    #[must_use]
-    pub fn covers(&self, op: &OpId) -> bool {
+    fn covers(&self, op: &OpId) -> bool {
         self.has(&(op.client, op.lane), op.seq)
     }
+}
 
-    pub(super) fn has(&self, lane: &(ClientId, u16), seq: u64) -> bool {
-        self.shard(*lane, 0).last.get(lane).is_some_and(|last| seq <= *last)
+impl Confirmations for Confirmed {
+    fn has(&self, lane: &(ClientId, u16), seq: u64) -> bool {
+        self.last.get(lane).is_some_and(|last| seq <= *last)
     }
 
-    /// Client ids are random, and the other numbers count up. So their sum spreads evenly.
-    fn shard(&self, (client, lane): (ClientId, u16), seq: u64) -> MutexGuard<'_, Shard> {
-        let sum = (client.0 as u64).wrapping_add(lane.into()).wrapping_add(seq);
-        self.0[sum as usize % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
+    fn is_finished(&self, transaction: &OpId) -> bool {
+        self.finished.iter().any(|finished| finished.contains(transaction))
     }
 }
 
@@ -116,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_confirmation_speaks_of_its_lane_up_to_its_operation() {
-        let confirmed = Confirmed::default();
+        let mut confirmed = Confirmed::default();
         confirmed.hear(ClientId(1), &[Confirmation { lane: 3, seq: 5 }]);
         assert!(confirmed.covers(&op(1, 3, 4)) && confirmed.covers(&op(1, 3, 5)));
         assert!(!confirmed.covers(&op(1, 3, 6)) && !confirmed.covers(&op(1, 4, 5)) && !confirmed.covers(&op(2, 3, 5)));
@@ -124,21 +116,20 @@ mod tests {
 
     #[test]
     fn an_earlier_confirmation_that_comes_late_changes_nothing() {
-        let confirmed = Confirmed::default();
+        let mut confirmed = Confirmed::default();
         confirmed.hear(ClientId(1), &[Confirmation { lane: 0, seq: 5 }]);
+        let before = confirmed.clone();
         confirmed.hear(ClientId(1), &[Confirmation { lane: 0, seq: 4 }]);
-        assert!(confirmed.covers(&op(1, 0, 5)) && !confirmed.covers(&op(1, 0, 6)));
+        assert_eq!(confirmed, before);
     }
 
     #[test]
     fn a_full_memory_forgets_what_it_heard_of_first() {
-        let confirmed = Confirmed::default();
+        let mut confirmed = Confirmed::default();
         for client in 0..=SLOTS_MAX as u128 {
             confirmed.hear(ClientId(client), &[Confirmation { lane: 0, seq: 1 }]);
         }
-        let sizes =
-            confirmed.0.iter().map(|shard| shard.lock().map(|it| (it.last.len(), it.order.len())).expect("no panic"));
-        assert!(sizes.eq([(SLOTS_MAX / SHARDS, SLOTS_MAX / SHARDS); SHARDS]));
+        assert_eq!((confirmed.last.len(), confirmed.order.len()), (SLOTS_MAX, SLOTS_MAX));
         assert!(!confirmed.covers(&op(0, 0, 1)) && confirmed.covers(&op(1, 0, 1)));
     }
 }

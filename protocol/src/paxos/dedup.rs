@@ -37,7 +37,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::confirmed::Confirmed;
+use super::confirmed::Confirmations;
 use super::state::{Inapplicable, Token};
 use crate::client::idempotency;
 use crate::defect::Defect;
@@ -200,7 +200,7 @@ impl DedupTable {
     }
 
     /// Removes the entries that are confirmed or old.
-    pub fn make_room(&mut self, now_ms: u64, confirmed: &Confirmed, options: Options) -> Pruned {
+    pub fn make_room(&mut self, now_ms: u64, confirmed: &dyn Confirmations, options: Options) -> Pruned {
         let (kept, named_kept, young_ms) =
             if options.awkward.remember_little { (1, 0, 0) } else { (SLOTS_KEPT, NAMED_KEPT, YOUNG_MS) };
         let is_finished = |&(client, lane): &(ClientId, u16), entry: &Entry| {
@@ -258,6 +258,7 @@ impl DedupTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::paxos::Confirmed;
     use crate::paxos::confirmed::Confirmation;
 
     fn op(client: u128, seq: u64, issued_ms: u64) -> OpId {
@@ -286,7 +287,7 @@ mod tests {
     }
 
     fn confirmed(client: u128, seq: u64) -> Confirmed {
-        let confirmed = Confirmed::default();
+        let mut confirmed = Confirmed::default();
         confirmed.hear(ClientId(client), &[Confirmation { lane: 1, seq }]);
         confirmed
     }
@@ -357,7 +358,7 @@ mod tests {
 
     #[test]
     fn finished_transactions_are_forgotten_sooner_and_still_refused() {
-        let (mut table, finished) = (table(0..10, 0), Confirmed::default());
+        let (mut table, mut finished) = (table(0..10, 0), Confirmed::default());
         (0..10).for_each(|client| finished.finish(op(client, 1, 100)));
         table.make_room(YOUNG_MS - 1, &finished, Options::default());
         assert_eq!(table.len(), 10, "all are young");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::confirmed::Confirmed;
+use super::confirmed::Confirmations;
 use super::dedup::{DedupTable, Lookup, Recorded};
 use super::state::{Authorship, Change, Effect, Inapplicable, PaxosState, Token};
 use crate::api::failure::{Failure, Outcome, Reason, Receipt};
@@ -153,7 +153,7 @@ impl Operation {
         &self,
         state: &PaxosState,
         author: Authorship,
-        confirmed: &Confirmed,
+        confirmed: &dyn Confirmations,
         options: Options,
     ) -> Option<(PaxosState, Decision)> {
         let mut state = state.clone();
@@ -173,7 +173,7 @@ impl Operation {
         &self,
         mut state: PaxosState,
         author: Authorship,
-        confirmed: &Confirmed,
+        confirmed: &dyn Confirmations,
         options: Options,
         pager: &Pager<'_>,
     ) -> Step {
@@ -245,7 +245,7 @@ impl Operation {
     }
 }
 
-fn look_up(once: &DedupTable, op: &OpId, confirmed: &Confirmed) -> Lookup {
+fn look_up(once: &DedupTable, op: &OpId, confirmed: &dyn Confirmations) -> Lookup {
     match once.look(op) {
         // The client has confirmed the operation, so this copy must not be applied.
         Lookup::New if confirmed.covers(op) => Lookup::Superseded,

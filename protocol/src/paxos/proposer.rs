@@ -56,7 +56,7 @@ pub use self::queue::RecoveryJob;
 use super::acceptor::{Accepted, Rejected};
 use super::backoff::{LEAD, backoff_micros, resend_micros, skips_wait};
 use super::ballot::Ballot;
-use super::confirmed::Confirmed;
+use super::confirmed::Confirmations;
 use super::message::{OfferBasis, PaxosReply, PaxosRequest, Promise};
 use super::operation::{Answer, Decision, Done, Operation, Step, Ticket};
 use super::state::{Authorship, PaxosState};
@@ -294,7 +294,7 @@ impl Proposer {
     }
 
     /// Advances the round by one input. `confirmed` is what clients have confirmed to this node.
-    pub fn step(&mut self, now: Tick, input: Input, confirmed: &Confirmed, out: &mut Out, pager: &Pager<'_>) {
+    pub fn step(&mut self, now: Tick, input: Input, confirmed: &dyn Confirmations, out: &mut Out, pager: &Pager<'_>) {
         match input {
             Input::Drawn(drawn) => self.drawn(now, drawn, confirmed, out, pager),
             Input::BallotRefused if self.phase == Phase::Drawing => self.give_up_all(&Reason::Overloaded, out),
@@ -372,7 +372,7 @@ impl Proposer {
         tally
     }
 
-    fn drawn(&mut self, now: Tick, drawn: Drawn, confirmed: &Confirmed, out: &mut Out, pager: &Pager<'_>) {
+    fn drawn(&mut self, now: Tick, drawn: Drawn, confirmed: &dyn Confirmations, out: &mut Out, pager: &Pager<'_>) {
         if self.phase != Phase::Drawing {
             return;
         }

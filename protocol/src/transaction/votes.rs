@@ -36,7 +36,7 @@ use crate::limits::SMALL_TRANSACTION_KEYS_MAX;
 use crate::options::Options;
 use crate::pages::Pager;
 use crate::paxos::Ballot;
-use crate::paxos::confirmed::Confirmed;
+use crate::paxos::confirmed::Confirmations;
 use crate::paxos::dedup::{Lookup, Recorded};
 use crate::paxos::operation::{Decision, is_too_new, known};
 use crate::paxos::state::{Authorship, Change, Effect, Expect, Function, Inapplicable, PaxosState, Token};
@@ -381,7 +381,7 @@ impl Votes {
     }
 
     /// Removes the votes of transactions whose keys all have the outcome.
-    pub(crate) fn prune(&mut self, confirmed: &Confirmed) {
+    pub(crate) fn prune(&mut self, confirmed: &dyn Confirmations) {
         self.0.retain(|vote| vote.holds() || !confirmed.is_finished(&vote.transaction.id));
     }
 

@@ -96,7 +96,8 @@ impl OwnFirst {
             }
             _ => None,
         });
-        let waits = |effect: &mut ScanEffect| matches!(effect, ScanEffect::Ask { to, .. } if asked.is_some() && compares(node, *to));
+        let waits = |to| asked.is_some() && compares(node, to);
+        let waits = |effect: &mut ScanEffect| matches!(effect, ScanEffect::Ask { to, .. } if waits(*to));
         let waiting: Vec<_> = effects.extract_if(.., waits).collect();
         Self { asked: asked.filter(|_| !waiting.is_empty()), waiting, own: None }
     }

@@ -26,7 +26,7 @@ use crate::notes::Mark;
 use crate::pages::Pager;
 use crate::paxos::acceptor::Accepted;
 use crate::paxos::ballot::Ballot;
-use crate::paxos::confirmed::Confirmed;
+use crate::paxos::confirmed::Confirmations;
 use crate::paxos::message::{OfferBasis, PaxosRequest, Promise};
 use crate::quorum::tally::Needed;
 
@@ -86,7 +86,7 @@ impl Proposer {
         now: Tick,
         ballot: Ballot,
         promise: Promise,
-        confirmed: &Confirmed,
+        confirmed: &dyn Confirmations,
         out: &mut Out,
         pager: &Pager<'_>,
     ) {

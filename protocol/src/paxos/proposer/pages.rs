@@ -8,14 +8,21 @@
 use super::{Out, Phase, Promises, Proposer};
 use crate::ids::Tick;
 use crate::pages::{Fault, Pager, WORKING_SET_BYTES_MAX};
-use crate::paxos::confirmed::Confirmed;
+use crate::paxos::confirmed::Confirmations;
 use crate::paxos::operation::{Step, Ticket};
 use crate::quorum::tally::Progress;
 
 impl Proposer {
     /// Resumes the round after a step whose pager has failed. `has_pages` is false if the node could not fetch the
     /// missing pages.
-    pub fn resume(&mut self, now: Tick, has_pages: bool, confirmed: &Confirmed, out: &mut Out, pager: &Pager<'_>) {
+    pub fn resume(
+        &mut self,
+        now: Tick,
+        has_pages: bool,
+        confirmed: &dyn Confirmations,
+        out: &mut Out,
+        pager: &Pager<'_>,
+    ) {
         let Phase::Preparing { drawn, promises, tally, .. } = &mut self.phase else { return };
         if tally.progress() == Progress::Met {
             let (drawn, promises) = (*drawn, std::mem::take(promises));

@@ -13,7 +13,7 @@ use crate::notes::Mark;
 use crate::pages::Pager;
 use crate::paxos::acceptor::Accepted;
 use crate::paxos::ballot::{Ballot, highest, is_proof};
-use crate::paxos::confirmed::Confirmed;
+use crate::paxos::confirmed::Confirmations;
 use crate::paxos::message::Promise;
 use crate::paxos::operation::{Step, Ticket};
 use crate::paxos::state::{Authorship, PaxosState};
@@ -51,7 +51,7 @@ impl Proposer {
         &mut self,
         now: Tick,
         (from, ballot, promise): (NodeId, Ballot, Promise),
-        confirmed: &Confirmed,
+        confirmed: &dyn Confirmations,
         out: &mut Out,
         pager: &Pager<'_>,
     ) {
@@ -73,7 +73,7 @@ impl Proposer {
         &mut self,
         drawn: Drawn,
         promises: &Promises,
-        confirmed: &Confirmed,
+        confirmed: &dyn Confirmations,
         out: &mut Out,
         pager: &Pager<'_>,
     ) -> Result<Extension, Lack> {
@@ -125,7 +125,7 @@ impl Proposer {
         now: Tick,
         drawn: Drawn,
         promises: Promises,
-        confirmed: &Confirmed,
+        confirmed: &dyn Confirmations,
         out: &mut Out,
         pager: &Pager<'_>,
     ) {

@@ -21,7 +21,7 @@ use crate::ids::{OpId, Tick};
 use crate::notes::Mark;
 use crate::pages::Pager;
 use crate::paxos::Expect;
-use crate::paxos::confirmed::Confirmed;
+use crate::paxos::confirmed::Confirmations;
 use crate::paxos::dedup::YOUNG_MS;
 use crate::paxos::operation::{Decision, Operation, Step, Ticket};
 use crate::paxos::state::{Authorship, Change, Function, PaxosState};
@@ -182,7 +182,7 @@ impl Proposer {
         &mut self,
         (base, is_behind): (&PaxosState, bool),
         (author, now_ms): (Authorship, u64),
-        confirmed: &Confirmed,
+        confirmed: &dyn Confirmations,
         out: &mut Out,
         pager: &Pager<'_>,
     ) -> (PaxosState, Vec<(Ticket, Step)>) {

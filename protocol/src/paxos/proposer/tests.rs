@@ -6,7 +6,7 @@ use super::*;
 use crate::api::failure::ReplicaStatus;
 use crate::ids::OpId;
 use crate::pages::Pager;
-use crate::paxos::confirmed::Confirmation;
+use crate::paxos::confirmed::{Confirmation, Confirmed};
 use crate::paxos::dedup::{DedupTable, Lookup, Recorded};
 use crate::paxos::state::{Change, Expect, Function};
 use crate::paxos::testing::{Cluster, change, identity, op, put, shown};
