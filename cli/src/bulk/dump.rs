@@ -298,7 +298,7 @@ impl Unprintable {
         "with siblings",
         "with bytes that are not UTF-8",
         "of another bucket than the first record's",
-        "that expire or have a content type",
+        "with a collection, an expiry or a content type",
     ];
 }
 

@@ -65,7 +65,8 @@ pub(crate) struct Keys {
 
 /// Count keys.
 ///
-/// Every key is looked at, so it takes as long as `keys`. `quorate status` has an estimate at once.
+/// A count of a range takes as long as `keys`. One of a whole bucket reads only the partitions whose keys change or
+/// expire. `quorate status` has an estimate at once.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CountCommand {
     #[command(flatten)]
