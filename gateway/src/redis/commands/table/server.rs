@@ -5,7 +5,7 @@ use super::{Command, NOTHING, PARENT, Run, same};
 use crate::redis::commands::data::strings;
 use crate::redis::commands::{about, cluster, extension, flush, scan, slowlog};
 
-const ALL_KEYS: &str = "Every node answers for the whole cluster. Above 10,000 keys the answer is an estimate.";
+const ALL_KEYS: &str = "Every node answers for the whole cluster. Above 10,000 keys the answer may be an estimate.";
 const FLUSH: &str = "Also with ASYNC it answers when the keys are gone. Above 1,024 keys it clears the bucket.";
 const RING: &str = "The node that is asked is the only master.";
 const ANY_NODE: &str = "Does nothing: any node serves any key.";
