@@ -50,11 +50,14 @@ pub struct Summary {
     pub is_doubtful: bool,
 }
 
-/// Whether a scan may disagree with the key's [count](crate::merkle::KeyCounts::live), now or later: a value expires or
-/// is hidden, or a linearizable write is unfinished.
+/// Whether a scan may disagree with the key's [count](crate::merkle::KeyCounts::live) before the key's
+/// [end](Summary::end_ms): its values do not expire together, or are hidden, or a linearizable write is unfinished.
 #[must_use]
 pub fn is_doubtful(record: &KeyRecord) -> bool {
-    record.is_unfinished() || record.eventual.expires_ms().is_some() || record.eventual.is_hidden()
+    let values = &record.eventual;
+    let is_end =
+        |ms| ms > 0 && values.has_value_at(ms - 1) && !values.has_value_at(ms) && values.last_expires_ms() <= Some(ms);
+    record.is_unfinished() || values.is_hidden() || !values.expires_ms().is_none_or(is_end)
 }
 
 impl Summary {
@@ -83,10 +86,20 @@ impl Summary {
     /// transaction is unfinished.
     #[must_use]
     pub fn end_by(&self, by_ms: u64, part: StoredPart, key: &[u8]) -> Option<Vec<u8>> {
+        let (kind, ms) = self.end().filter(|(_, ms)| *ms <= by_ms)?;
+        Some(at(kind, part, &[&ms.to_be_bytes(), key].concat()))
+    }
+
+    /// When the key loses its last value, unless a Paxos round or a transaction is unfinished.
+    #[must_use]
+    pub fn end_ms(&self) -> Option<u64> {
+        self.end().map(|(_, ms)| ms)
+    }
+
+    fn end(&self) -> Option<(u8, u64)> {
         let [first, last] = self.expiries;
-        let (kind, ms) = last.or(first).map(|ms| (EXPIRY, ms.get())).or(self.due_ms.map(|ms| (DUE, ms)))?;
-        let has_ended = self.is_passing && !self.is_unfinished && (1..=by_ms).contains(&ms);
-        has_ended.then(|| at(kind, part, &[&ms.to_be_bytes(), key].concat()))
+        let end = last.or(first).map(|ms| (EXPIRY, ms.get())).or(self.due_ms.map(|ms| (DUE, ms)));
+        end.filter(|(_, ms)| self.is_passing && !self.is_unfinished && *ms > 0)
     }
 
     fn listing(self) -> Option<[u8; 10]> {
@@ -189,6 +202,12 @@ pub fn key((entry, _): &Entry) -> &[u8] {
         _ => 0,
     };
     entry.get(1 + PREFIX_BYTES + order..).unwrap_or_default()
+}
+
+/// The time in an entry of [`expiring`].
+#[must_use]
+pub fn time_ms((entry, _): &Entry) -> u64 {
+    entry.get(1 + PREFIX_BYTES..).and_then(<[u8]>::first_chunk).map_or(0, |ms| u64::from_be_bytes(*ms))
 }
 
 /// The key in an entry of a leaf. None for any other entry.

@@ -171,7 +171,9 @@ impl Listed {
         Self { key: Bytes::copy_from_slice(key), print: print(key, record), has_paxos_state, bytes }
     }
 
-    pub(crate) fn bytes_of(record: &KeyRecord) -> u64 {
+    /// About how many bytes a record has.
+    #[must_use]
+    pub fn bytes_of(record: &KeyRecord) -> u64 {
         record.eventual.bytes().max(record.paxos.accepted.as_ref().map_or(0, |it| it.state.bytes())) as u64
     }
 

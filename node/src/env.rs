@@ -227,12 +227,12 @@ pub trait Tables {
     /// Reads a durable page of a key, if the page exists and can be read without waiting for the disk.
     fn read_page(&mut self, key: &StorageKey, id: PageId) -> Option<Bytes>;
 
-    /// Queues a record, atomically with its pages, its changes to the index and the Merkle journal, and further
-    /// `entries` of that journal. Returns its size in bytes.
+    /// Queues a record in place of the one before it, atomically with its pages, its changes to the index and the
+    /// Merkle journal, and further `entries` of that journal. Returns its size in bytes.
     fn write_record(
         &mut self,
         key: &StorageKey,
-        record: &KeyRecord,
+        before_and_after: [&KeyRecord; 2],
         difference: Option<Difference>,
         entries: Vec<u8>,
         history: History,

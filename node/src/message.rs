@@ -30,7 +30,7 @@ use crate::repair::sync::poll::{PollRequest, Polled};
 use crate::replica::storage::Census;
 use crate::service::bounded::BoundedRead;
 use crate::service::feed::replica::{ChangedKeys, ChangesRequest};
-use crate::service::read_many::Claims;
+use crate::service::read_many::replica::{Question, Terms};
 use crate::service::scan::equal::{Differences, RangeUnless};
 use crate::service::scan::held::{DigestPage, HeldKey, HeldPage, Limit, PAGE_BYTES, Wanted};
 use crate::snapshot;
@@ -131,8 +131,8 @@ pub enum TaskRequest {
     ReadWithin(Box<BoundedRead>),
     /// Asks in which of these partitions the peer has nothing for a consumer of a feed.
     Quiet(Box<ChangesRequest>),
-    /// Asks which of these claims the peer's replica confirms.
-    Confirm(Claims),
+    /// A step of a linearizable read of many keys.
+    ReadMany(Terms, Question),
     /// Like `RangeShare`, but without the partitions in which the peer equals the sender.
     RangeUnless(Box<RangeUnless>),
     /// Asks for the peer's census of these partitions.
@@ -171,7 +171,7 @@ impl TaskRequest {
     pub fn since(&self) -> ProtocolVersion {
         match self {
             Self::Store(layout) => layout.version(),
-            Self::Confirm(_) | Self::RangeUnless(_) | Self::Census(_) => ProtocolVersion::V22,
+            Self::ReadMany(..) | Self::RangeUnless(_) | Self::Census(_) => ProtocolVersion::V22,
             _ => ProtocolVersion::OLDEST,
         }
     }

@@ -227,7 +227,7 @@ impl<E: Env> Node<E> {
         let Settings { id, options, .. } = settings;
         let peers = Peers::default();
         peers.set(&boot.layout, &settings);
-        boot.storage.follow_feeds(&boot.layout);
+        boot.storage.follow(&boot.layout);
         let mut identity = boot.identity;
         identity.region(neighbours(&boot.layout, id));
         let note_bytes =

@@ -32,6 +32,9 @@ const YIELD_EVERY: usize = 8;
 /// Most operations that a task has the coordinator work on at a time.
 pub(crate) const AT_ONCE_MAX: usize = 16;
 
+/// The Paxos rounds of small keys that a task runs at a time. They share their messages and syncs.
+pub(crate) const SMALL_AT_ONCE_MAX: usize = 128;
+
 /// Whether clients use the node, so that tasks should give way to them.
 #[derive(Debug, Default)]
 pub(crate) struct ClientLoad {

@@ -17,19 +17,20 @@ use quorate_node::env::Network as _;
 use quorate_node::message::{GatewayInbox, TaskRequest, TaskResponse};
 use quorate_node::service::guard::{self, Guard, Leaving, Need, NodeCall};
 use quorate_node::service::read_many::{Useful, read_many};
-use quorate_node::service::scan::listing;
+use quorate_node::service::scan::{count, listing};
 use quorate_node::service::{self, Draft, Newest};
 use quorate_protocol::BucketId;
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::collection::query::{Answer, Step};
 use quorate_protocol::api::failure::{Failure, Reason};
-use quorate_protocol::api::message::Sibling;
+use quorate_protocol::api::message::{CountReply, Sibling};
 use quorate_protocol::membership::layout::{Layout, LayoutChange, Regions};
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::quorum::level::InvalidLevel;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::transaction::listing::{KeyRange, Listing};
 use quorate_protocol::{BucketProperties, Level, ProtocolVersion};
+use quorate_ring::PartitionId;
 use quorate_ring::{NodeId, Region};
 use quorate_rpc::activity::SlowRequest;
 use quorate_rpc::kv::{
@@ -242,6 +243,18 @@ impl LocalNode {
         Box::pin(async move { quota::estimate_keys(&self.0.server.node, bucket.parse().ok()?).await })
     }
 
+    /// See [`count::estimate`]. The caller checks rights.
+    pub fn estimate_count(
+        &self,
+        bucket: BucketId,
+        level: Level,
+        partitions: Vec<PartitionId>,
+    ) -> BoxFuture<'_, Option<CountReply>> {
+        let node = &self.0.server.node;
+        let level = level.in_region(|| node.layout().regions().of(node.me()));
+        Box::pin(count::estimate(node, bucket, level, partitions))
+    }
+
     /// Runs [`service::read_newest`] within the rights and quotas of `principal`, as a client in this node's region.
     pub fn read_newest<'a>(
         &'a self,
@@ -354,6 +367,11 @@ impl LocalNode {
     /// Returns the length of a default wait, which grows with the round trip between the nodes.
     pub fn stretched(&self, wait: Duration) -> Duration {
         Duration::from_micros(self.0.server.node.stretched(crate::clock::micros(wait)))
+    }
+
+    /// Whether some members are in other regions, or have a long round trip.
+    pub fn has_distance(&self) -> bool {
+        self.0.server.node.peers.has_distance()
     }
 
     /// Whether a member is up. This node always is.

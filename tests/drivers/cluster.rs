@@ -281,6 +281,18 @@ impl Cluster {
         }
     }
 
+    /// The sum of a counter over all nodes and labels.
+    pub(crate) async fn total(&self, name: &str) -> u64 {
+        let (operator, mut sum) = (self.client_of(Client::builder().operator()).await, 0);
+        for node in self.nodes() {
+            let metrics = operator.metrics_of(node).await.expect("all are up");
+            let counts =
+                metrics.lines().filter_map(|line| line.strip_prefix(name)?.rsplit(' ').next()?.parse::<u64>().ok());
+            sum += counts.sum::<u64>();
+        }
+        sum
+    }
+
     /// Waits until all nodes serve, see each other and keep no hints.
     pub(crate) async fn until_settled(&self) {
         let client = self.client().await;

@@ -87,3 +87,33 @@ fn the_popped_entry_of_a_deleted_list_goes_while_a_replica_is_down() {
         cluster.until("only the lock is left", async || stored(&operator).await == 4).await;
     });
 }
+
+/// Each replica writes the value, that it was chosen, the register's end, that this was chosen, and the purge.
+#[test]
+fn an_expiring_key_takes_five_writes_at_each_replica_until_its_purge() {
+    const KEYS: u64 = 400;
+    simulate(async |cluster| {
+        let client = cluster.client().await;
+        let put = async |key: u64| client.put(key.to_string(), "v").ttl(TTL).at_level(Level::Linearizable).await;
+        let before = cluster.total("quorate_commits_total").await;
+        futures::future::try_join_all((0..KEYS).map(put)).await.expect("all are up");
+        // waits for: the time in which a client may retry, after which the registers end
+        sleep(Duration::from_mins(10)).await;
+        cluster.until("all are purged", async || cluster.total("quorate_keys_purged_total").await == 3 * KEYS).await;
+        let writes = cluster.total("quorate_commits_total").await - before;
+        assert!(writes < 16 * KEYS, "{writes}");
+    });
+}
+
+/// Each deleted key of a short transaction once polled all the others before it dropped its vote.
+#[test]
+fn keys_drop_the_votes_of_a_finished_transaction_without_a_poll() {
+    simulate(async |cluster| {
+        let client = cluster.client().await;
+        let commit = (0..30).fold(client.default_bucket().commit(), |commit, key| commit.delete(key.to_string()));
+        commit.await.expect("all are up");
+        assert!(cluster.total("quorate_lin_undecided").await > 0, "the keys keep their votes for now");
+        cluster.until("the votes are dropped", async || cluster.total("quorate_lin_undecided").await == 0).await;
+        assert_eq!(cluster.total("quorate_transactions_settled_total").await, 0);
+    });
+}

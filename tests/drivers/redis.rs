@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`commands`] | one Redis server could have given all answers, and no client waits beside its entry |
 //! | [`pipelines`] | the same, with the commands of each pipeline in their order |
+//! | [`snapshots`] | `MGET` shows its keys as of one moment, also beside eventual writes |
 //! | [`redelivery`] | every job that was pushed is done, and none comes again early |
 //!
 //! `REDIS_SEEDS=1000..3000` runs other seeds.
@@ -15,6 +16,7 @@ mod full_disks;
 mod model;
 mod pipelines;
 mod redelivery;
+mod snapshots;
 mod threads;
 
 use std::cell::RefCell;

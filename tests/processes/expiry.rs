@@ -153,6 +153,26 @@ async fn dbsize_counts_no_key_that_has_expired() {
     assert_eq!(cluster.metrics(N1).await.sum("quorate_partition_keys_expiring"), 10_200.0, "none is purged");
 }
 
+/// A replica keeps in memory for seconds that a state was chosen. Until then its index does not show the expiry.
+#[tokio::test]
+async fn dbsize_counts_no_linearizable_key_that_has_just_expired() {
+    let cluster = TestCluster::start(ClusterSpec { nodes: 1, ..purging_every("1h") }).await;
+    let bucket = cluster.client().await.default_bucket();
+    let put = async |key: u32| drop(bucket.put(key.to_string(), "v").at_level(Level::One).await.expect("it is up"));
+    stream::iter(0..10_100).for_each_concurrent(32, put).await;
+    let brief = async |key: u32| {
+        let put = bucket.put(format!("brief:{key}"), "v").ttl(Duration::from_millis(1));
+        put.at_level(Level::Linearizable).await.expect("it is up");
+    };
+    stream::iter(0..1_000).for_each_concurrent(32, brief).await;
+    eventually("the last one has expired", async || {
+        let found = bucket.keys().prefix("brief:").count().await;
+        seen(matches!(found, Ok(0)), found)
+    })
+    .await;
+    assert_eq!(redis::cmd("DBSIZE").query::<u64>(&mut redis(&cluster)), Ok(10_100));
+}
+
 #[tokio::test]
 async fn the_command_line_tells_and_changes_when_a_value_expires() {
     let cluster = TestCluster::start(spec(3)).await;

@@ -111,12 +111,23 @@ impl Scan<Bytes> {
         })
     }
 
-    /// Counts the keys. A count of a whole bucket reads only the partitions whose keys change or expire.
+    /// Counts the keys. A count of a whole bucket reads only the partitions whose keys change.
     ///
     /// # Errors
     /// Some keys could not be read, so the count is unknown.
     pub async fn count(self) -> Result<u64, Error> {
-        match self.count_at_once().await? {
+        let counted = self.count_at_once().await?;
+        self.count_rest(counted).await
+    }
+
+    /// Completes a count by a scan of what `count_at_once` has left.
+    #[doc(hidden)]
+    pub async fn count_rest(mut self, counted: Option<CountReply>) -> Result<u64, Error> {
+        if self.bucket.settings.level == Some(Level::Linearizable) {
+            // Such a scan finds the same keys. Only tokens would need a read of each key.
+            self = self.at_level(Level::Quorum);
+        }
+        match counted {
             Some(counted) if counted.keys > 0 || counted.left.is_empty() => {
                 self.count_each(counted.keys, counted.left).await
             }
@@ -133,8 +144,7 @@ impl Scan<Bytes> {
     }
 
     /// Counts the keys by reading their names.
-    #[doc(hidden)]
-    pub async fn count_by_scan(self) -> Result<u64, Error> {
+    async fn count_by_scan(self) -> Result<u64, Error> {
         let (partitions, nodes) = {
             let ring = &self.bucket.inner.snapshot.load().ring;
             (self.range.partitions(ring.partitions()), ring.members().len() as u64)

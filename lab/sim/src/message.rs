@@ -396,7 +396,7 @@ fn show_question(question: &TaskRequest) -> String {
         TaskRequest::Gateway(_) => "gateway?".to_owned(),
         TaskRequest::Witness(request) => format!("as a witness, changes after {:?}?", request.partitions),
         TaskRequest::Quiet(request) => format!("nothing after {:?}?", request.partitions),
-        TaskRequest::Confirm(it) => format!("{:?}?", it.claims),
+        TaskRequest::ReadMany(_, question) => format!("{question:?}?"),
         TaskRequest::Holds(seen) => format!("do you hold {seen:?}?"),
         TaskRequest::Runs(_) => "do you run the transaction?".to_owned(),
         TaskRequest::Poll(poll) => format!("polls from {:?}", poll.from),

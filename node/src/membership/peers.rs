@@ -172,7 +172,7 @@ impl Peers {
 
     /// Whether some are in other regions, or have a long round trip.
     #[inline]
-    pub(crate) fn has_distance(&self) -> bool {
+    pub fn has_distance(&self) -> bool {
         self.has_far() || self.has_distance.load(Ordering::Relaxed)
     }
 

@@ -284,7 +284,7 @@ impl<E: Env> Node<E> {
         if self.placement.map().layout.version() < layout.version() {
             self.announcements.forgot(self.now());
         }
-        self.storage.follow_feeds(layout);
+        self.storage.follow(layout);
         self.storage.watchers.before_switch(self.me(), &self.layout(), layout);
         let before = self.placement.map.swap(Arc::new(Map { dropping: dropping.iter().copied().collect(), ..map }));
         self.env.observe(Event::LayoutSwitched(&before.layout, layout, dropping));

@@ -6,14 +6,16 @@ use quorate_protocol::api::failure::Failure;
 use quorate_protocol::paxos::Change;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
+use quorate_protocol::transaction::votes::Votes;
 use quorate_protocol::{KeyRecord, Tick};
 
 use crate::coordinator::request::Request;
 use crate::env::{Event, PageLimit};
 use crate::replica::index::Search;
-use crate::replica::loading::load;
+use crate::replica::loading::{is_in_memory, load};
 use crate::replica::undecided::{FINISH_MICROS, Left, rank};
-use crate::task::{AT_ONCE_MAX, Signal};
+use crate::task::{AT_ONCE_MAX, SMALL_AT_ONCE_MAX, Signal};
+use crate::transaction::coordinator::is_small;
 use crate::transaction::recovery;
 use crate::{Env, Node, coordinator};
 
@@ -63,7 +65,9 @@ pub async fn finish_due(node: &Node<impl Env>, now: Tick) {
             Err(failure) => tracing::debug!(reason = %failure.reason, "undecided key not finished"),
         }
     };
-    stream::iter(due).for_each_concurrent(AT_ONCE_MAX, finish_one).await;
+    let (small, others): (Vec<_>, Vec<_>) = due.into_iter().partition(|key| is_small(node, key));
+    stream::iter(others).for_each_concurrent(AT_ONCE_MAX, finish_one).await;
+    stream::iter(small).for_each_concurrent(SMALL_AT_ONCE_MAX, finish_one).await;
     node.undecided().tried();
 }
 
@@ -71,11 +75,24 @@ pub async fn finish_due(node: &Node<impl Env>, now: Tick) {
 /// Recovery then resolves the remaining votes.
 async fn finish(node: &Node<impl Env>, key: StorageKey) -> Result<(), Failure> {
     let deadline = || node.now().after(FINISH_MICROS);
+    let drop_votes = || coordinator::run_own(node, Request::own(key.clone(), deadline(), Change::Identity));
+    let accepted = || {
+        is_in_memory(node, &key)
+            .then(|| node.with_record(&key, |records, store| records.accepted(store, &key)).ok())??
+    };
+    let has_only_spent = |votes: &Votes| !votes.is_empty() && votes.iter().all(|vote| recovery::is_spent(node, vote));
+    // Most keys here were deleted by a transaction, or expire. They need no read before their round.
+    if let Some(before) = accepted().filter(|it| has_only_spent(&it.state.votes)) {
+        drop_votes().await?;
+        if accepted().is_some_and(|after| after.ballot > before.ballot) {
+            return Ok(());
+        }
+    }
     let votes =
         coordinator::run_own(node, Request::linearizable_read(key.clone(), deadline())).await?.into_state().votes;
     if !votes.is_empty() {
         futures::future::join_all(votes.iter().map(|vote| recovery::resolve(node, vote))).await;
-        coordinator::run_own(node, Request::own(key, deadline(), Change::Identity)).await?;
+        drop_votes().await?;
     }
     Ok(())
 }

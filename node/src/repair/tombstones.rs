@@ -12,7 +12,7 @@ use quorate_anti_entropy::merkle::KeyCounts;
 use quorate_anti_entropy::tombstones::{
     PartId, Purge, Purged, Purging, Retired, end_before_ms, ends_registers, must_expire_first, to_end,
 };
-use quorate_anti_entropy::{Leaves, Part, index};
+use quorate_anti_entropy::{Leaves, Listed, Part, index};
 use quorate_protocol::api::bucket::Counts;
 use quorate_protocol::api::validate::check_key;
 use quorate_protocol::membership::layout::Placed;
@@ -35,7 +35,7 @@ use crate::replica::pages::fetch::Fetcher;
 use crate::replica::storage::Storage;
 use crate::replica::sum;
 use crate::replica::undecided::FINISH_MICROS;
-use crate::task::{AT_ONCE_MAX, Interrupted, Throttle, WRONG_ANSWER, ask, lock, rest};
+use crate::task::{Interrupted, SMALL_AT_ONCE_MAX, Throttle, WRONG_ANSWER, ask, lock, rest};
 use crate::{Env, Node, coordinator};
 
 /// Keys that are asked about in one message.
@@ -162,7 +162,7 @@ impl Gone {
                 (to_end(record, now_ms, options), record.deleted(now_ms, options))
             };
             let gone = Self { key: StorageKey::new(part.1, part.0, key), end_before_ms, deleted };
-            (gone, key.len() + record.eventual.bytes())
+            (gone, key.len() + Listed::bytes_of(record) as usize)
         })
     }
 }
@@ -183,7 +183,8 @@ async fn remove_dead(node: &Node<impl Env>, part: StoredPart, dead: Dead) -> Res
         let has_popped = || to_end(&record, now_ms, options).is_some() && KeyCounts::of(key, &record).live_bytes > 0;
         let is_left = !record.is_unfinished() && (purge_waits || !record.is_gone(now_ms));
         let is_due = is_left && (record.eventual.has_expired(by_ms) || has_popped());
-        is_due.then(|| ((StorageKey::new(part.1, part.0, key), end_before_ms(now_ms, options)), key.len()))
+        let bytes = key.len() + Listed::bytes_of(&record) as usize;
+        is_due.then(|| ((StorageKey::new(part.1, part.0, key), end_before_ms(now_ms, options)), bytes))
     };
     let mut search = Search::new(part, spans, PAGE);
     while is_first_of_majority(node, part)
@@ -233,12 +234,12 @@ async fn can_succeed(node: &Node<impl Env>, part: StoredPart, replicas: &Prefere
 }
 
 /// Runs a Paxos round on each key. The round removes expired values, and ends the register if [`to_end`] allows that. A
-/// later round of purging retries those that fail.
+/// later round of purging retries those that fail. The keys are those of one [`PAGE`], which bounds their size.
 async fn end_registers(node: &Node<impl Env>, ends: Vec<(StorageKey, u64)>) {
     let end = |(key, before_ms)| async move {
         let _ = coordinator::run_own(node, Request::end(key, node.now().after(FINISH_MICROS), before_ms)).await;
     };
-    stream::iter(ends).for_each_concurrent(AT_ONCE_MAX, end).await;
+    stream::iter(ends).for_each_concurrent(SMALL_AT_ONCE_MAX, end).await;
 }
 
 /// The keys whose tombstones all replicas have seen.

@@ -365,6 +365,16 @@ impl Records {
         Ok(())
     }
 
+    /// The record that a linearizable read sees.
+    pub(crate) fn for_majority<S: RecordStore>(
+        &mut self,
+        store: &mut S,
+        key: &StorageKey,
+    ) -> Result<KeyRecord, S::Error> {
+        let mut record = self.durable(store, key)?;
+        self.add_chosen(store, key, self.held(key), &mut record).map(|()| record)
+    }
+
     fn serve_read<S: RecordStore>(
         &mut self,
         store: &mut S,

@@ -184,7 +184,7 @@ impl Records {
             if keeping == Keeping::InMemoryIfSafe && may_hold {
                 let ceiling = store.promise_ceiling(record.paxos.promised);
                 if let Some(volatile) = Volatile::between(stored, &record, ceiling) {
-                    slot.held = Some(Held { volatile, since });
+                    slot.held = Some(Held::new(volatile, since, stored));
                     if volatile.decided > held.decided {
                         store.holds_learnt(key);
                         notify(store, pending);
@@ -222,12 +222,12 @@ impl Records {
             let held = slot.volatile();
             let stored = slot.load(store)?;
             let Some(volatile) = held.learnt(stored, ballot) else { return Ok(None) };
-            let has_open_votes = stored.has_open_votes();
+            let (has_open_votes, learnt) = (stored.has_open_votes(), Held::new(volatile, since, stored));
             if volatile != held {
                 if !holding(slot.held) {
                     return Ok(None);
                 }
-                slot.held = Some(Held { volatile, since });
+                slot.held = Some(learnt);
                 store.holds_learnt(key);
                 if slot.pending.is_none() {
                     store.shows(key);
@@ -458,6 +458,11 @@ impl Records {
         let mut due = self.slots.held_keys(|held| self.sweep - held.since >= sweeps);
         due.truncate(count_max);
         due
+    }
+
+    /// The keys whose learnt state is in memory only, and has a value that has expired.
+    pub(crate) fn held_expired(&self, now_ms: u64) -> Vec<StorageKey> {
+        self.slots.held_keys(|held| held.expires_ms <= now_ms)
     }
 
     /// Stops taking volatile state. Returns the keys that have some.

@@ -3,7 +3,8 @@
 //! **Promise.** Under a key's lock, a transition sees the latest record, and its write is queued. So the log has the
 //! order of the transitions, and the Merkle trees follow the queue.
 //!
-//! Locks are taken in this order: a stripe, or all in their order; any one other lock; the disk's queue.
+//! Locks are taken in this order: a stripe, or all in their order; any one other lock; the disk's queue. Only a census
+//! takes two others: that of the expiry counters, and then that of the trees.
 #![expect(clippy::missing_errors_doc, reason = "each error is the disk's, and after it nothing was done")]
 
 mod census;
@@ -15,7 +16,7 @@ mod trees;
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, RwLock};
 
 use arc_swap::ArcSwap;
@@ -29,7 +30,7 @@ use quorate_protocol::paxos::Ballot;
 use quorate_protocol::paxos::volatile::Ceiling;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
-use quorate_protocol::{Defect, KeyEpoch, KeyRecord, Options};
+use quorate_protocol::{Defect, KeyEpoch, KeyRecord, Options, ProtocolVersion};
 use quorate_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -108,6 +109,8 @@ pub struct Storage {
     pub(super) traces: Traces,
     /// The empty record, used for a key that has no record. A clone of it needs no allocation.
     absent: KeyRecord,
+    /// The cluster version.
+    version: AtomicU16,
     options: Options,
 }
 
@@ -143,6 +146,7 @@ impl Storage {
             watchers: Watchers::new(loaded.runs.current(), options),
             runs: loaded.runs,
             absent: KeyRecord::default(),
+            version: ProtocolVersion::OLDEST.0.into(),
             options,
         }
     }
@@ -156,8 +160,9 @@ impl Storage {
         self.stripes.iter().map(lock).collect()
     }
 
-    /// Logs the changes of the buckets that have a feed in this layout. No write is under way meanwhile.
-    pub(crate) fn follow_feeds(&self, layout: &Layout) {
+    /// Stores the forms of this layout's cluster version, and logs the changes of the buckets that have a feed in it.
+    pub(crate) fn follow(&self, layout: &Layout) {
+        self.version.store(layout.version().0, Ordering::Relaxed);
         self.logs.follow(layout, || self.lock_all());
     }
 
@@ -168,11 +173,8 @@ impl Storage {
         key: &StorageKey,
         work: impl FnOnce(&mut Records, &mut Access<'_, D>) -> T,
     ) -> T {
-        self.with_record_and_pages(
-            (disk, &mut WorkingSet::new(quorate_protocol::ProtocolVersion::OLDEST, self.options)),
-            key,
-            work,
-        )
+        let version = ProtocolVersion(self.version.load(Ordering::Relaxed));
+        self.with_record_and_pages((disk, &mut WorkingSet::new(version, self.options)), key, work)
     }
 
     /// Works on a key's record like `with_record`, but with the caller's working set. The set holds the page fault if a
@@ -288,6 +290,12 @@ impl Storage {
         due.iter().try_for_each(|key| self.write_held(disk, key))
     }
 
+    /// Writes what memory holds of the keys whose learnt state has expired, so that the index shows their expiry.
+    fn write_expired<D: Tables>(&self, disk: &mut D, now_ms: u64) -> Result<(), D::Error> {
+        let due = Vec::from_iter(self.stripes.iter().flat_map(|stripe| lock(stripe).held_expired(now_ms)));
+        due.iter().try_for_each(|key| self.write_held(disk, key))
+    }
+
     /// Writes the volatile state of a key.
     pub fn write_held<D: Tables>(&self, disk: &mut D, key: &StorageKey) -> Result<(), D::Error> {
         self.with_record(disk, key, |records, store| {
@@ -341,7 +349,7 @@ impl<D: Tables> RecordStore for Access<'_, D> {
     fn write(
         &mut self,
         key: &StorageKey,
-        [before, record]: [&KeyRecord; 2],
+        records @ [before, record]: [&KeyRecord; 2],
         difference: Option<Difference>,
     ) -> Result<(WriteSeq, usize), D::Error> {
         let entries = difference.map(|it| self.storage.prefixes.entries(key, it.usage)).unwrap_or_default();
@@ -357,7 +365,8 @@ impl<D: Tables> RecordStore for Access<'_, D> {
             let (new, freed) =
                 pages.compare((self.disk, self.set), key, [before, record]).ok_or(Refusal::Overloaded)?;
             let mut garbage = pages.garbage(key);
-            let write = |pages: PageWrite<'_>| self.disk.write_record(key, record, difference, entries, history, pages);
+            let write =
+                |pages: PageWrite<'_>| self.disk.write_record(key, records, difference, entries, history, pages);
             let written = garbage.write(key, (&new, freed, has_outdated_state(record)), write)?;
             if !garbage.keys.is_empty() {
                 pages.collect_now.raise();
@@ -366,7 +375,7 @@ impl<D: Tables> RecordStore for Access<'_, D> {
             pages.cache.written(written.0, new);
             written
         } else {
-            self.disk.write_record(key, record, difference, entries, history, PageWrite::default())?
+            self.disk.write_record(key, records, difference, entries, history, PageWrite::default())?
         };
         log.inspect(|log| log.written(written.0, key, is_logged, record.is_unfinished()));
         if let Some(difference) = difference {

@@ -11,6 +11,7 @@ use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 
+use super::read_many::replica::STATES_BYTES_MAX;
 use super::{bounded, feed, read_many, relay, scan};
 use crate::admission::quota;
 use crate::env::Event;
@@ -59,8 +60,8 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         TaskRequest::RangeUnless(it) => scan::equal::answer(node, *it).await.map(TaskResponse::Differences),
         TaskRequest::Census(request) => scan::count::answer(node, &request).await.map(TaskResponse::Census),
         TaskRequest::ReadWithin(read) => Box::pin(bounded::answer(node, *read)).await,
-        TaskRequest::Confirm(claims) => {
-            Ok(TaskResponse::Confirmed(Box::pin(read_many::confirm(node, &claims, false)).await))
+        TaskRequest::ReadMany(terms, it) => {
+            Ok(Box::pin(read_many::replica::answer(node, terms, &it, STATES_BYTES_MAX)).await)
         }
         TaskRequest::Sums(parts) => sync::sums(node, from, &parts).map(TaskResponse::Sums),
         TaskRequest::Keys(request) => sync::keys(node, request).await.map(TaskResponse::Keys),

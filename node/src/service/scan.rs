@@ -1,6 +1,6 @@
 //! Range scan: runs the state machine of [`mod@page`] for one page, and serves the range requests of peers.
 
-pub(super) mod count;
+pub mod count;
 pub mod equal;
 pub mod held;
 pub mod listing;
@@ -281,11 +281,16 @@ async fn read_own(node: &Node<impl Env>, mut request: RangeRequest) -> Result<He
 }
 
 /// Returns this replica's census of some partitions of a request. It says nothing of those that it may not list.
-fn census(node: &Node<impl Env>, request: &RangeRequest, partitions: &[PartitionId]) -> Result<Vec<Census>, Refusal> {
+fn census(
+    node: &Node<impl Env>,
+    request: &RangeRequest,
+    partitions: &[PartitionId],
+    now_ms: u64,
+) -> Result<Vec<Census>, Refusal> {
     node.serves()?;
     node.identity.verdict()?;
     let (&RangeRequest { bucket, epoch, .. }, before) = (request, node.placement.map());
-    let mut all = node.storage.census(bucket, partitions, node.storage.last_durable());
+    let mut all = node.storage.census(bucket, partitions, node.storage.last_durable(), now_ms);
     // A partition may have been dropped meanwhile.
     let is_same_map = Arc::ptr_eq(&before, &node.placement.map());
     for (census, partition) in all.iter_mut().zip(partitions) {

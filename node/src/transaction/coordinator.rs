@@ -183,6 +183,11 @@ fn is_replica(node: &Node<impl Env>, key: &StorageKey) -> bool {
     node.partition(key.part()).is_some_and(|partition| partition.role.is_listed())
 }
 
+/// Whether this node is a replica of a key, and knows without its disk that the key is small.
+pub(crate) fn is_small(node: &Node<impl Env>, key: &StorageKey) -> bool {
+    is_replica(node, key) && large_requests::read_size(node, key, false).is_some_and(|it| it <= SMALL_BYTES_MAX)
+}
+
 /// Whether this node is a sound replica of a key, and no other node has just changed the key.
 fn may_propose_here(node: &Node<impl Env>, key: &StorageKey) -> bool {
     let is_busy_elsewhere = |last: Arc<Accepted>| {
@@ -328,10 +333,7 @@ impl<E: Env> Registers for Cluster<'_, E> {
 
     fn may_ask_many(&self, keys: &[KeyName]) -> bool {
         let node = self.node;
-        let is_small = |name: &KeyName| {
-            let key = &node.locate(name.bucket, &name.key);
-            is_replica(node, key) && large_requests::read_size(node, key, false).is_some_and(|it| it <= SMALL_BYTES_MAX)
-        };
+        let is_small = |name: &KeyName| is_small(node, &node.locate(name.bucket, &name.key));
         let are_small = || keys.len() <= MANY_KEYS_AT_ONCE && keys.iter().all(is_small);
         node.peers.has_far() || node.peers.round_trip_micros() > 0 || are_small()
     }

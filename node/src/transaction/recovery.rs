@@ -136,10 +136,14 @@ async fn run_job(node: &Node<impl Env>, subject: Subject, job: RecoveryJob) {
 /// Resolves a transaction that has left a vote behind.
 pub(crate) async fn resolve(node: &Node<impl Env>, vote: &Vote) {
     // Without this check, each key of the transaction would poll all the other keys.
-    let is_over = is_tracked(&vote.transaction, node.options()) && node.confirmed.is_finished(&vote.transaction.id);
-    if vote.holds() || !is_over {
+    if !is_spent(node, vote) {
         settle_if_abandoned(node, &vote.transaction).await;
     }
+}
+
+/// Whether the key's next round at this node drops the vote.
+pub(crate) fn is_spent(node: &Node<impl Env>, vote: &Vote) -> bool {
+    !vote.holds() && node.confirmed.is_finished(&vote.transaction.id)
 }
 
 async fn settle_if_abandoned(node: &Node<impl Env>, transaction: &Transaction) {

@@ -131,6 +131,8 @@ impl Chain {
             Cue::Learn(at, to) => (Origin::Proposer(at), to, "Learn"),
             Cue::Ask(at, to) => (Origin::Operation(at), to, ""),
             Cue::GiveUp(at) => return Step::Deadline(at),
+            Cue::Remove(at) => return Step::Remove(at, world.removable(&self.scenario, at).expect("all have the end")),
+            Cue::Crash(at) => return Step::Crash(at),
             Cue::Move => return Step::Move,
             Cue::Hear(at) => return Step::Hear(at),
             Cue::Take(by, from) => return Step::Take { by, from },

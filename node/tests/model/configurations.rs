@@ -236,14 +236,14 @@ fn m1_a_put_and_a_compare_and_set_then_a_read() {
         Mark::CasFailureRecorded,
         Mark::CasFailureUnrecorded,
     ];
-    holds(&last_waits(&[&[Put(10)], &[CasAbsent(20)], &[Get]]), 33_608, &marks);
+    holds(&last_waits(&[&[Put(10)], &[CasAbsent(20)], &[Get]]), 44_527, &marks);
 }
 
 #[test]
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m2_two_compare_and_sets_with_one_token_then_a_read() {
     let marks = [Mark::ChainReadRepaired, Mark::UndecidedAdopted, Mark::RoundContended, Mark::CasFailureRecorded];
-    holds(&last_waits(&[&[CasUnchanged(10)], &[CasUnchanged(20)], &[Get]]), 30_032, &marks);
+    holds(&last_waits(&[&[CasUnchanged(10)], &[CasUnchanged(20)], &[Get]]), 39_667, &marks);
 }
 
 /// T2: the promises of the second proposer reject the read's repair.
@@ -253,7 +253,7 @@ fn m1_a_read_whose_repair_is_rejected_begins_again() {
     holds_without(
         &Scenario { prelude: AFTER_A_DEFEAT, ..scenario },
         Some(0),
-        3_986,
+        4_048,
         &[Mark::ChainReadRepaired, Mark::ChainReadContended],
     );
 }
@@ -265,32 +265,32 @@ fn a_beaten_proposer_tries_again_at_another_ballot() {
     let scenario = two_rounds(Scenario::new(&[&[Put(10)], &[CasAbsent(20)]]));
     holds(
         &Scenario { prelude: AFTER_A_DEFEAT, ..scenario },
-        60_936,
+        73_876,
         &[Mark::UndecidedAdopted, Mark::OnceFound, Mark::CasFailureRecorded],
     );
 }
 
 #[test]
 fn m3_a_put_and_one_reader_twice() {
-    holds(&Scenario::new(&[&[Put(10)], &[Get, Get]]), 7_470, &[Mark::ChainReadFast, Mark::ChainReadRepaired]);
+    holds(&Scenario::new(&[&[Put(10)], &[Get, Get]]), 8_091, &[Mark::ChainReadFast, Mark::ChainReadRepaired]);
 }
 
 #[test]
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m4_a_retried_increment_counts_once() {
-    holds(&retries(&[&[Increment]]), 18_976, &[Mark::OnceFound, Mark::UndecidedAdopted, Mark::RoundContended]);
+    holds(&retries(&[&[Increment]]), 26_037, &[Mark::OnceFound, Mark::UndecidedAdopted, Mark::RoundContended]);
 }
 
 /// T5.
 #[test]
 fn m5_a_compare_and_set_whose_first_sending_failed_then_a_read() {
     let scenario = Scenario { prelude: AFTER_AN_EARLIER_FAILURE, ..retries(&[&[Cas(20, 10)], &[Put(20), Get]]) };
-    holds(&scenario, 14_194, &[Mark::ChainReadRepaired]);
+    holds(&scenario, 14_915, &[Mark::ChainReadRepaired]);
 }
 
 #[test]
 fn m6_an_eventual_put_and_one_reader_twice() {
-    holds(&Scenario::new(&[&[EventualPut(10)], &[Get, Get]]), 6_165, &[Mark::ChainReadDirty, Mark::Absorbed]);
+    holds(&Scenario::new(&[&[EventualPut(10)], &[Get, Get]]), 6_967, &[Mark::ChainReadDirty, Mark::Absorbed]);
 }
 
 /// T12.
@@ -298,7 +298,7 @@ fn m6_an_eventual_put_and_one_reader_twice() {
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m7_an_eventual_put_and_a_delete_then_a_read() {
     let marks = [Mark::ChainReadDirty, Mark::ChainReadRepaired, Mark::Absorbed, Mark::UndecidedAdopted];
-    holds(&Scenario::new(&[&[EventualPut(10)], &[Delete, Get]]), 16_425, &marks);
+    holds(&Scenario::new(&[&[EventualPut(10)], &[Delete, Get]]), 19_386, &marks);
 }
 
 /// T75. The read goes to a node of its own, and is answered only if it comes before the vote or after the outcome.
@@ -310,7 +310,7 @@ fn m32_a_vote_and_its_outcome_beside_an_eventual_put_and_a_read() {
         learns: true,
         ..Scenario::new(&[&[Vote(20), Commit], &[EventualPut(10), Get]])
     };
-    holds(&scenario, 70_260, &[Mark::Absorbed, Mark::StickyRound]);
+    holds(&scenario, 75_284, &[Mark::Absorbed, Mark::StickyRound]);
 }
 
 #[test]
@@ -332,14 +332,14 @@ fn reads_at_quorum_do_not_go_back_after_a_crash() {
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn a_read_at_quorum_sees_a_put_whose_state_the_next_one_has_replaced() {
     let scenario = Scenario { prelude: AFTER_A_PUT, ..Scenario::new(&[&[Put(10), Delete], &[EventualGet]]) };
-    holds(&scenario, 70_221, &[Mark::ChainReadRepaired]);
+    holds(&scenario, 73_839, &[Mark::ChainReadRepaired]);
 }
 
 #[test]
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn a_read_at_quorum_sees_a_transaction_whose_outcome_is_not_written_yet() {
     let scenario = Scenario { prelude: &[Cue::Done(0)], ..learns(&[&[Vote(20), Commit], &[EventualGet]]) };
-    holds(&scenario, 87_653, &[Mark::ChainReadFast]);
+    holds(&scenario, 94_633, &[Mark::ChainReadFast]);
 }
 
 /// T36.
@@ -347,7 +347,7 @@ fn a_read_at_quorum_sees_a_transaction_whose_outcome_is_not_written_yet() {
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m8_an_eventual_put_and_a_compare_and_set_then_a_read() {
     let marks = [Mark::ChainReadDirty, Mark::ChainReadRepaired, Mark::Absorbed, Mark::CasFailureRecorded];
-    holds(&Scenario::new(&[&[EventualPut(10)], &[CasAbsent(20), Get]]), 16_425, &marks);
+    holds(&Scenario::new(&[&[EventualPut(10)], &[CasAbsent(20), Get]]), 19_386, &marks);
 }
 
 /// T14.
@@ -358,7 +358,7 @@ fn m8_an_eventual_put_that_only_a_losing_state_has_seen() {
     holds_without(
         &Scenario { prelude: AFTER_A_DEAD_BRANCH, ..scenario },
         Some(1),
-        20_874,
+        5_056,
         &[Mark::ChainReadDirty, Mark::Absorbed],
     );
 }
@@ -366,18 +366,18 @@ fn m8_an_eventual_put_that_only_a_losing_state_has_seen() {
 #[test]
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m9_a_node_restarts_between_two_puts_and_reads() {
-    holds(&restarts(&[&[Put(10), Put(20), Get]]), 27_783, &[Mark::ChainReadRepaired]);
+    holds(&restarts(&[&[Put(10), Put(20), Get]]), 32_215, &[Mark::ChainReadRepaired]);
 }
 
 #[test]
 fn m9_a_node_restarts_while_another_reads() {
-    holds(&restarts(&[&[Put(10)], &[Get]]), 13_343, &[Mark::ChainReadRepaired]);
+    holds(&restarts(&[&[Put(10)], &[Get]]), 14_302, &[Mark::ChainReadRepaired]);
 }
 
 /// What it had learnt was in memory, too.
 #[test]
 fn m9_a_node_restarts_while_replicas_learn() {
-    holds(&Scenario { learns: true, ..restarts(&[&[Put(10), Get]]) }, 9_721, &[Mark::ChainReadFast]);
+    holds(&Scenario { learns: true, ..restarts(&[&[Put(10), Get]]) }, 11_511, &[Mark::ChainReadFast]);
 }
 
 #[test]
@@ -392,7 +392,7 @@ fn m11_two_puts_in_one_round_trip_each_and_a_compare_and_set() {
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m12_a_put_from_before_the_end_and_one_after_it() {
     let scenario = purges(&[&[Put(30)], &[Put(10), Delete, End, Put(20)]], AFTER_AN_END);
-    holds_without(&scenario, Some(0), 21_755, &[Mark::KeyPurged]);
+    holds_without(&scenario, Some(0), 29_948, &[Mark::KeyPurged]);
 }
 
 #[test]
@@ -404,7 +404,7 @@ fn m12_a_sending_from_before_the_end_then_a_read() {
 #[test]
 fn m12_an_eventual_put_from_before_the_end_and_one_after_it_then_a_read() {
     let scenario = purges(&[&[EventualPut(10), Delete, End, EventualPut(20), Get]], AFTER_AN_END_AND_AN_EVENTUAL_PUT);
-    holds(&scenario, 4_283, &[Mark::KeyPurged, Mark::Absorbed]);
+    holds(&scenario, 5_567, &[Mark::KeyPurged, Mark::Absorbed]);
 }
 
 #[test]
@@ -416,14 +416,14 @@ fn m12_a_node_restarts_and_has_lost_an_eventual_put() {
 #[test]
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m13_a_chain_ends_beside_a_put() {
-    holds(&purges(&[&[Put(10), Delete, End], &[Put(20)]], BEFORE_AN_END), 30_978, &[Mark::KeyPurged]);
+    holds(&purges(&[&[Put(10), Delete, End], &[Put(20)]], BEFORE_AN_END), 42_474, &[Mark::KeyPurged]);
 }
 
 /// The put's proposer would go on with the old chain.
 #[test]
 fn m13_a_put_that_misses_the_end_begins_again() {
     let scenario = purges(&[&[Put(10), Delete, End], &[Put(20)]], AFTER_A_MISSED_END);
-    holds(&two_rounds(scenario), 2_465, &[Mark::KeyPurged, Mark::AcceptDirty]);
+    holds(&two_rounds(scenario), 3_702, &[Mark::KeyPurged, Mark::AcceptDirty]);
 }
 
 #[test]
@@ -476,14 +476,14 @@ fn eventual_reads_do_not_go_back_after_a_move() {
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m21_two_readers_after_a_move() {
     let marks = [Mark::ChainReadContended, Mark::UndecidedAdopted];
-    holds(&moved(&[&[Put(10)], &[CasAbsent(20)], &[Get], &[Get]]), 24_941, &marks);
+    holds(&moved(&[&[Put(10)], &[CasAbsent(20)], &[Get], &[Get]]), 27_912, &marks);
 }
 
 #[test]
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn m22_a_put_and_a_read_after_a_move() {
     let marks = [Mark::ChainReadContended, Mark::UndecidedAdopted];
-    holds(&moved(&[&[Put(10)], &[CasAbsent(20)], &[Put(30)], &[Get]]), 25_198, &marks);
+    holds(&moved(&[&[Put(10)], &[CasAbsent(20)], &[Put(30)], &[Get]]), 28_597, &marks);
 }
 
 #[test]
@@ -494,52 +494,52 @@ fn m23_two_nodes_want_different_layouts() {
 
 #[test]
 fn m17_replicas_learn_what_was_chosen_while_others_read() {
-    holds(&learns(&[&[Put(10)], &[Get]]), 5_160, &[Mark::ChainReadFast, Mark::ChainReadRepaired]);
+    holds(&learns(&[&[Put(10)], &[Get]]), 5_909, &[Mark::ChainReadFast, Mark::ChainReadRepaired]);
 }
 
 /// T9, X6.
 #[test]
 fn a_put_that_runs_out_of_time_and_a_read() {
-    holds(&deadlines(&[&[Put(10)], &[Get]]), 2_621, &[Mark::OutcomeUnknown, Mark::ChainReadRepaired]);
+    holds(&deadlines(&[&[Put(10)], &[Get]]), 2_958, &[Mark::OutcomeUnknown, Mark::ChainReadRepaired]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_two_proposers_that_are_prepared_have_two_rounds() {
     let scenario = two_rounds(Scenario::new(&[&[Put(10)], &[CasAbsent(20)]]));
-    holds(&Scenario { prelude: AFTER_TWO_PREPARED, ..scenario }, 279_084, &[Mark::RoundContended, Mark::OnceFound]);
+    holds(&Scenario { prelude: AFTER_TWO_PREPARED, ..scenario }, 333_485, &[Mark::RoundContended, Mark::OnceFound]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m3_two_readers() {
-    holds(&Scenario::new(&[&[Put(10)], &[Get], &[Get]]), 94_250, &[Mark::ChainReadRepaired]);
+    holds(&Scenario::new(&[&[Put(10)], &[Get], &[Get]]), 101_249, &[Mark::ChainReadRepaired]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m4_a_retried_increment_then_a_read() {
     let scenario = Scenario { last_waits: true, ..retries(&[&[Increment], &[Get]]) };
-    holds(&scenario, 176_748, &[Mark::OnceFound, Mark::ChainReadRepaired]);
+    holds(&scenario, 216_245, &[Mark::OnceFound, Mark::ChainReadRepaired]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m6_two_readers() {
-    holds(&Scenario::new(&[&[EventualPut(10)], &[Get], &[Get]]), 522_516, &[Mark::Absorbed, Mark::RoundContended]);
+    holds(&Scenario::new(&[&[EventualPut(10)], &[Get], &[Get]]), 664_008, &[Mark::Absorbed, Mark::RoundContended]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m7_replicas_learn() {
-    holds(&learns(&[&[EventualPut(10)], &[Delete, Get]]), 121_877, &[Mark::Absorbed]);
+    holds(&learns(&[&[EventualPut(10)], &[Delete, Get]]), 159_423, &[Mark::Absorbed]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m14a_a_read_at_quorum_resolves_an_undecided_state_while_the_key_moves() {
     let scenario = moves(&[&[EventualPut(10)], &[Put(20)], &[EventualGet]], &[0, 1, 2], &[1, 2, 3]);
-    holds(&Scenario { prelude: AFTER_A_MISSED_PUT, ..scenario }, 1_164_602, &[]);
+    holds(&Scenario { prelude: AFTER_A_MISSED_PUT, ..scenario }, 1_196_801, &[]);
 }
 
 #[test]
@@ -548,7 +548,7 @@ fn large_m8_in_two_rounds_beside_another_proposer() {
     let scenario = two_rounds(Scenario::new(&[&[Put(10)], &[CasAbsent(20)], &[EventualPut(30)]]));
     holds(
         &Scenario { prelude: AFTER_A_DEFEAT, ..scenario },
-        1_546_855,
+        2_115_479,
         &[Mark::Absorbed, Mark::CasFailureRecorded, Mark::RoundContended],
     );
 }
@@ -556,13 +556,13 @@ fn large_m8_in_two_rounds_beside_another_proposer() {
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m9_a_node_restarts_and_its_client_sends_again() {
-    holds(&Scenario { retries: true, ..restarts(&[&[Put(10)]]) }, 142_128, &[Mark::OnceFound]);
+    holds(&Scenario { retries: true, ..restarts(&[&[Put(10)]]) }, 195_481, &[Mark::OnceFound]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m9_a_node_restarts_while_another_proposes() {
-    holds(&restarts(&[&[Put(10)], &[CasAbsent(20)]]), 214_052, &[Mark::UndecidedAdopted, Mark::RoundContended]);
+    holds(&restarts(&[&[Put(10)], &[CasAbsent(20)]]), 287_654, &[Mark::UndecidedAdopted, Mark::RoundContended]);
 }
 
 #[test]
@@ -576,39 +576,39 @@ fn large_m11_then_a_read() {
 #[ignore = "takes long: make model"]
 fn large_m12_then_a_read() {
     let scenario = purges(&[&[Put(30)], &[Put(10), Delete, End, Put(20), Get]], AFTER_AN_END);
-    holds_without(&scenario, Some(0), 561_173, &[Mark::KeyPurged]);
+    holds_without(&scenario, Some(0), 1_090_942, &[Mark::KeyPurged]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m12_a_node_restarts() {
     let scenario = purges(&[&[Put(30)], &[Put(10), Delete, End, Put(20)]], AFTER_AN_END);
-    holds(&Scenario { crash: Some(Crash::Restart), ..scenario }, 179_610, &[Mark::KeyPurged]);
+    holds(&Scenario { crash: Some(Crash::Restart), ..scenario }, 246_495, &[Mark::KeyPurged]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m13_from_the_delete() {
-    holds(&purges(&[&[Put(10), Delete, End], &[Put(20)]], AFTER_A_DELETE), 66_686, &[Mark::KeyPurged]);
+    holds(&purges(&[&[Put(10), Delete, End], &[Put(20)]], AFTER_A_DELETE), 195_992, &[Mark::KeyPurged]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m13_a_node_restarts() {
     let scenario = purges(&[&[Put(10), Delete, End], &[Put(20)]], BEFORE_AN_END);
-    holds(&Scenario { crash: Some(Crash::Restart), ..scenario }, 301_264, &[Mark::KeyPurged]);
+    holds(&Scenario { crash: Some(Crash::Restart), ..scenario }, 417_068, &[Mark::KeyPurged]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m13_then_a_read() {
-    holds(&purges(&[&[Put(10), Delete, End], &[Put(20), Get]], BEFORE_AN_END), 610_809, &[Mark::KeyPurged]);
+    holds(&purges(&[&[Put(10), Delete, End], &[Put(20), Get]], BEFORE_AN_END), 1_492_033, &[Mark::KeyPurged]);
 }
 
 #[test]
 #[ignore = "takes long: make model"]
 fn large_two_puts_that_run_out_of_time_and_a_read() {
-    holds(&deadlines(&[&[Put(10), Put(20)], &[Get]]), 432_258, &[Mark::OutcomeUnknown]);
+    holds(&deadlines(&[&[Put(10), Put(20)], &[Get]]), 489_098, &[Mark::OutcomeUnknown]);
 }
 
 #[test]
@@ -616,7 +616,7 @@ fn large_two_puts_that_run_out_of_time_and_a_read() {
 fn large_m14a_an_eventual_put_while_a_home_is_replaced_then_a_read() {
     let scenario = moves(&[&[EventualPut(10)], &[Get]], &[0, 1, 2], &[0, 1, 3]);
     let prelude = &[Cue::Begin(0), Cue::Move, Cue::Take(3, 1)];
-    holds(&Scenario { last_waits: true, prelude, ..scenario }, 627_518, &[Mark::Absorbed]);
+    holds(&Scenario { last_waits: true, prelude, ..scenario }, 819_828, &[Mark::Absorbed]);
 }
 
 #[test]
@@ -632,7 +632,7 @@ fn large_m14c_a_read_of_what_was_chosen_before_a_home_is_replaced() {
     let prelude =
         &[Cue::Begin(0), Cue::Prepare(0, 0), Cue::Prepare(0, 1), Cue::Accept(0, 0), Cue::Accept(0, 1), Cue::Move];
     let scenario = moves(&[&[Put(10)], &[Get]], &[0, 1, 2], &[0, 2, 3]);
-    holds(&Scenario { prelude, ..scenario }, 195_061, &[Mark::ChainReadContended]);
+    holds(&Scenario { prelude, ..scenario }, 224_642, &[Mark::ChainReadContended]);
 }
 
 /// The first node ends the move that it has begun.

@@ -14,11 +14,12 @@ use quorate_protocol::quorum::read::{Read, ReadAnswer, ReadPlan};
 use quorate_protocol::quorum::size::{ReadQuorum, WriteQuorum};
 use quorate_protocol::quorum::write::{Write, WriteFailure, WritePlan, Written};
 use quorate_protocol::replica::record::Role;
-use quorate_protocol::replica::{Mint, Minted, ReplicaReply, Seen, mint, needs_fresh_epoch};
+use quorate_protocol::replica::{Mint, Minted, ReplicaReply, ReplicaRequest, Seen, mint, needs_fresh_epoch};
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::version::siblings::Siblings;
 use quorate_protocol::{Actor, Defect, Dot, Outcome};
 
+use crate::claims::ClaimBug;
 use crate::history::{Answer, Do, Event, Values};
 use crate::scenario::{Scenario, body, change, op_id};
 use crate::shared::Shared;
@@ -53,6 +54,7 @@ impl Move<'_> {
                 self.world.operations[at].must_wait = false;
                 self.step_operation(at, Input::Timer(Timer::Retry));
             }
+            Step::Look(at, replica) => self.look(at, replica),
             Step::Crash(at) => {
                 let crash = self.scenario.crash.expect("a scenario with a crash");
                 self.world.crash(self.scenario, at, crash);
@@ -77,6 +79,7 @@ impl Move<'_> {
         self.world.operations[at].stage = Stage::Begun;
         match what {
             Do::Get | Do::EventualGet => return self.begin_read(at),
+            Do::GetByClaim => return self.begin_claim(at, client),
             Do::Agree => {
                 self.world.operations[at].wish = self.wish(client);
                 return self.begin_read(at);
@@ -316,8 +319,11 @@ impl Move<'_> {
         Drawn { ballot, next, hlc: Hlc::at_ms(ballot.counter), now_ms: 0 }
     }
 
-    fn send(&mut self, from: Origin, to: quorate_ring::NodeId, request: quorate_protocol::replica::ReplicaRequest) {
-        if let quorate_protocol::replica::ReplicaRequest::Paxos { request, .. } = &request {
+    fn send(&mut self, from: Origin, to: quorate_ring::NodeId, mut request: ReplicaRequest) {
+        if let ReplicaRequest::Paxos { request: PaxosRequest::Accept { clean, .. }, .. } = &mut request {
+            *clean &= self.scenario.claim_bug != Some(ClaimBug::LateAcceptorUnchecked);
+        }
+        if let ReplicaRequest::Paxos { request, .. } = &request {
             match request {
                 PaxosRequest::Accept { proposal, .. } | PaxosRequest::Offer { proposal, .. } => {
                     let verdict = self.world.ledger.proposed(proposal.ballot, &proposal.state);
@@ -543,7 +549,7 @@ fn values_of(state: &PaxosState) -> Values {
     set(state.values().collect::<Vec<_>>().iter())
 }
 
-fn values_in(siblings: &Siblings) -> Values {
+pub(crate) fn values_in(siblings: &Siblings) -> Values {
     set(siblings.live().filter_map(|(_, version)| version.value()))
 }
 

@@ -15,6 +15,8 @@
 pub(crate) enum Do {
     /// A linearizable read.
     Get,
+    /// A linearizable read of the eventual view, by a claim that all replicas share.
+    GetByClaim,
     /// A linearizable put.
     Put(u8),
     /// A linearizable delete.
@@ -45,7 +47,16 @@ pub(crate) enum Do {
 impl Do {
     /// True for what goes through a round by itself, under the client's operation id.
     pub(crate) fn is_change(self) -> bool {
-        !matches!(self, Self::Get | Self::EventualPut(_) | Self::EventualGet | Self::End | Self::Agree | Self::Commit)
+        !matches!(
+            self,
+            Self::Get
+                | Self::GetByClaim
+                | Self::EventualPut(_)
+                | Self::EventualGet
+                | Self::End
+                | Self::Agree
+                | Self::Commit
+        )
     }
 }
 
@@ -146,7 +157,9 @@ fn value_of(what: Do) -> Option<u8> {
         | Do::CasUnchanged(value)
         | Do::Vote(value)
         | Do::EventualPut(value) => Some(value),
-        Do::Get | Do::Delete | Do::Increment | Do::EventualGet | Do::End | Do::Agree | Do::Commit => None,
+        Do::Get | Do::GetByClaim | Do::Delete | Do::Increment | Do::EventualGet | Do::End | Do::Agree | Do::Commit => {
+            None
+        }
     }
 }
 
@@ -161,7 +174,7 @@ fn apply(event: &Event, register: Register) -> Option<Register> {
         _ => None,
     };
     match event.what {
-        Do::Get => (event.answer == Answer::Read(register.live)).then_some(register),
+        Do::Get | Do::GetByClaim => (event.answer == Answer::Read(register.live)).then_some(register),
         Do::Put(value) | Do::Vote(value) => applied(put(value)),
         Do::Delete => applied(Register { live: 0, changed: true, ..register }),
         Do::CasAbsent(value) => cas(register.live == 0, value),

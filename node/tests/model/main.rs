@@ -7,8 +7,8 @@
 //!
 //! Read in this order: `scenario` (what is explored), `world` (the network, and which reductions it takes), `replica`
 //! and `coordinator` (the drivers), `purge` (removing records), `moves` (other home replicas), `register` (agreeing on
-//! them), `ledger` and `history` (the rules), `chain` (the model), `configurations`, `defects`, `offers`.
-//! `announced_write`, `offered_write` and `retried_write` stand alone.
+//! them), `ledger` and `history` (the rules), `chain` (the model), `configurations`, `defects`, `offers`, `claims`.
+//! `announced_write`, `expired_read`, `offered_write` and `retried_write` stand alone.
 //!
 //! **Deliberately missing.** The finisher, which is a read that nobody waits for; forgetting in the table of
 //! operations, but for what goes with a removed record; a crash between the steps of a removal; disk faults beyond a
@@ -18,9 +18,11 @@
 
 mod announced_write;
 mod chain;
+mod claims;
 mod configurations;
 mod coordinator;
 mod defects;
+mod expired_read;
 mod history;
 mod ledger;
 mod moves;

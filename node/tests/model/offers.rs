@@ -45,13 +45,13 @@ fn with(defect: Defect, clients: &'static [&'static [Do]]) -> Scenario {
 
 #[test]
 fn two_offers_compete_then_a_read() {
-    holds(&Scenario { last_waits: true, ..offers(&[&[Put(10)], &[CasAbsent(20)], &[Get]]) }, 8_562, CONTENDED);
+    holds(&Scenario { last_waits: true, ..offers(&[&[Put(10)], &[CasAbsent(20)], &[Get]]) }, 9_200, CONTENDED);
 }
 
 #[test]
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn a_refused_offer_is_followed_by_an_ordinary_round() {
-    holds(&Scenario { rounds_max: 2, ..offers(&[&[Increment], &[Increment]]) }, 426_755, CONTENDED);
+    holds(&Scenario { rounds_max: 2, ..offers(&[&[Increment], &[Increment]]) }, 507_258, CONTENDED);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn readers_repair_an_offer() {
 
 #[test]
 fn an_eventual_put_and_an_offered_delete_then_a_read() {
-    holds(&offers(&[&[EventualPut(10)], &[Delete, Get]]), 10_636, &[Mark::Offered, Mark::OfferRefused, Mark::Absorbed]);
+    holds(&offers(&[&[EventualPut(10)], &[Delete, Get]]), 10_816, &[Mark::Offered, Mark::OfferRefused, Mark::Absorbed]);
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn reads_at_quorum_beside_an_offer() {
 
 #[test]
 fn a_retried_increment_counts_once() {
-    holds(&Scenario { retries: true, ..offers(&[&[Increment]]) }, 3_679, &[Mark::Offered, Mark::OnceFound]);
+    holds(&Scenario { retries: true, ..offers(&[&[Increment]]) }, 3_813, &[Mark::Offered, Mark::OnceFound]);
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn an_offer_that_runs_out_of_time_counts_as_sent() {
 #[test]
 #[ignore = "slow without optimisation; `make test-all` runs it"]
 fn a_node_restarts_beside_two_offers() {
-    holds(&Scenario { crash: Some(Crash::Restart), ..offers(&[&[Put(10)], &[CasAbsent(20)]]) }, 30_225, CONTENDED);
+    holds(&Scenario { crash: Some(Crash::Restart), ..offers(&[&[Put(10)], &[CasAbsent(20)]]) }, 31_398, CONTENDED);
 }
 
 #[test]

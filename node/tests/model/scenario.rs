@@ -8,6 +8,7 @@ use quorate_protocol::transaction::votes::{KeyName, Part, Transaction, Update};
 use quorate_protocol::version::siblings::Body;
 use quorate_protocol::{Defect, Options, ProtocolVersion};
 
+use crate::claims::ClaimBug;
 use crate::history::Do;
 use crate::ledger::Rule;
 
@@ -20,6 +21,8 @@ pub(crate) enum Crash {
     /// So, and it says that it has seen the key deleted before all others have accepted its new process: an eventual
     /// write that it had sent may still be taken after that.
     RestartUnknown,
+    /// All other nodes restart at once.
+    OthersRestart,
     /// The node restarts, but has no floor.
     RestartWithoutFloor,
     /// So, and it proposes under its old boot.
@@ -64,6 +67,7 @@ pub(crate) struct Scenario {
     pub(crate) offers: bool,
     pub(crate) crash: Option<Crash>,
     pub(crate) defect: Option<Defect>,
+    pub(crate) claim_bug: Option<ClaimBug>,
     /// The one rule to be judged by; all if none.
     pub(crate) rule: Option<Rule>,
     /// What happens first. The exploration begins after it.
@@ -91,6 +95,10 @@ pub(crate) enum Cue {
     Ask(usize, usize),
     /// This node's proposer runs out of time.
     GiveUp(usize),
+    /// The scenario's crash happens at this node.
+    Crash(usize),
+    /// This node removes its record.
+    Remove(usize),
     /// The next step of the key's move is agreed on.
     Move,
     /// This node hears of the next layout.
@@ -119,6 +127,7 @@ impl Scenario {
             offers: false,
             crash: None,
             defect: None,
+            claim_bug: None,
             rule: None,
             prelude: &[],
         }
@@ -183,7 +192,7 @@ pub(crate) fn change(what: Do) -> Change {
             Change::Vote(Transaction { id: op_id(0, 0), since_ms: 0, keys }.into(), part)
         }
         Do::Commit => Change::Outcome { is_committed: true },
-        Do::Get | Do::EventualPut(_) | Do::EventualGet | Do::Agree => Change::Identity,
+        Do::Get | Do::GetByClaim | Do::EventualPut(_) | Do::EventualGet | Do::Agree => Change::Identity,
     }
 }
 

@@ -40,6 +40,7 @@ use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Context, Defect, Dot, KeyEpoch, KeyRecord, Siblings};
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 
+use crate::claims::Claiming;
 use crate::history::{Answer, Do, Event, is_linearizable};
 use crate::ledger::{Metadata, Rule, Watched, promise_rises};
 use crate::moves::{GROUP, first_layout, strict_epoch};
@@ -106,6 +107,7 @@ pub(crate) struct Running {
     /// An eventual read, while a linearizable one runs in its place. Its other replies may as well come afterwards.
     pub(crate) suspended: Option<Shared<Read>>,
     pub(crate) undecided: UndecidedReplies,
+    pub(crate) claiming: Option<Shared<Claiming>>,
     pub(crate) must_wait: bool,
     /// How often it was sent, and how many sendings have failed.
     pub(crate) sendings: u8,
@@ -157,6 +159,8 @@ pub(crate) enum Step {
     },
     Retry(usize),
     ReadAgain(usize),
+    /// This operation asks that replica whether it shares a claim.
+    Look(usize, usize),
     Deadline(usize),
     Crash(usize),
     /// A replica says that it has seen the key deleted, and ends its run of dots.
@@ -187,6 +191,7 @@ impl World {
             machine: Machine::None,
             suspended: None,
             undecided: UndecidedReplies::default(),
+            claiming: None,
             must_wait: false,
             sendings: 0,
             failed: 0,
@@ -242,6 +247,7 @@ impl World {
             {
                 steps.push(Step::SendAgain(at));
             }
+            steps.extend(operation.claiming.iter().flat_map(|it| &it.unasked).map(|replica| Step::Look(at, *replica)));
             if operation.must_wait && scenario.reads_try_again {
                 steps.push(Step::ReadAgain(at));
             }
@@ -429,7 +435,10 @@ impl World {
     /// Stores a replica's changed record, and holds the rules against it.
     pub(crate) fn changed(&mut self, scenario: &Scenario, at: usize, record: KeyRecord) {
         let before = self.records[at].clone();
-        if scenario.crash.is_none_or(|crash| matches!(crash, Crash::Restart | Crash::RestartUnknown)) {
+        if scenario
+            .crash
+            .is_none_or(|crash| matches!(crash, Crash::Restart | Crash::RestartUnknown | Crash::OthersRestart))
+        {
             self.judge(scenario, promise_rises(&before, &record));
         }
         if let Some(accepted) =
@@ -456,6 +465,14 @@ impl World {
                 self.floors[at] = record.paxos.promised;
                 record = (*self.stored[at]).clone();
                 self.nodes[at] = Node::new(at, BootId(2));
+            }
+            Crash::OthersRestart => {
+                let stored = self.stored.clone();
+                for other in (0..scenario.nodes()).filter(|other| *other != at) {
+                    self.stored = stored.clone();
+                    self.crash(scenario, other, Crash::Restart);
+                }
+                return;
             }
             Crash::RestartWithoutFloor => {
                 record = (*self.stored[at]).clone();
@@ -598,7 +615,7 @@ impl World {
 impl Running {
     fn end(&mut self) {
         (self.stage, self.machine, self.must_wait, self.wish) = (Stage::Over, Machine::None, false, Wish::Nothing);
-        (self.suspended, self.undecided) = Default::default();
+        (self.suspended, self.undecided, self.claiming) = Default::default();
     }
 }
 

@@ -46,8 +46,8 @@ pub struct Shape {
 
 impl Shape {
     const USUAL: Self = Self {
-        inline_entries: 128,
-        inline_bytes: 16 << 10,
+        inline_entries: 32,
+        inline_bytes: 4 << 10,
         leaf_bytes: 512,
         fan_out: 8,
         join_rows: 100_000,
@@ -71,7 +71,11 @@ impl Shape {
         ..Self::USUAL
     };
 
-    /// The sizes under these options.
+    /// The sizes until an upgrade from cluster version 21 is finalised.
+    const USUAL_IN_21: Self = Self { inline_entries: 128, inline_bytes: 16 << 10, ..Self::USUAL };
+    const TINY_IN_21: Self = Self { inline_entries: 3, ..Self::TINY };
+
+    /// The sizes under these options, at the newest cluster version. No version has fewer entries inline.
     #[must_use]
     pub fn of(options: Options) -> &'static Self {
         if options.awkward.tiny_pages { &Self::TINY } else { &Self::USUAL }
@@ -313,6 +317,10 @@ impl Pager<'_> {
     /// The sizes in force.
     #[must_use]
     pub fn shape(&self) -> &'static Shape {
-        Shape::of(self.options())
+        match (self.version().pages_early(), self.options().awkward.tiny_pages) {
+            (true, _) => Shape::of(self.options()),
+            (false, true) => &Shape::TINY_IN_21,
+            (false, false) => &Shape::USUAL_IN_21,
+        }
     }
 }

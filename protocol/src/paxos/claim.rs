@@ -1,36 +1,45 @@
 //! Claims: the fast path of a [linearizable read](super::read), split so that many keys can share one message.
 //!
-//! A reader takes a chosen state from its own replica, and *claims* that the state is the newest. The claim holds if a
-//! majority of the key's replicas confirms it. That is the case in which a read answers after one round trip.
+//! A reader takes a chosen state from one replica, the *source*, and *claims* that the state is the newest. The claim
+//! holds if a majority of the key's replicas confirms it. That is the case in which a read needs no repair.
 //!
 //! **Promise.** If a majority has confirmed a claim after some moment, and the state was read before that moment, then
 //! the state was the newest one at that moment. So keys that were all read before the first confirmation are a
 //! snapshot.
 //!
 //! **Rules.**
-//! - *Upon the own replica's view*: claim its state if the state is known to be chosen, has absorbed the replica's
+//! - *Upon the source's view*: claim its state if the state is known to be chosen, has absorbed the replica's
 //!   eventual writes, and no transaction holds it.
-//! - *Upon a claim at a peer*: confirm it unless the peer has accepted a higher ballot, or has an eventual write that
-//!   the state has not seen.
-//! - *Upon a claim at the reader's own replica*: it must still have accepted that very ballot. A lower one would mean
+//! - *Upon a claim at another replica*: confirm it unless the replica has accepted a higher ballot, or has an eventual
+//!   write that the state has not seen.
+//! - *Upon a claim at its source*: it must still have accepted that very ballot. A lower one would mean
 //!   that the key was deleted and purged meanwhile.
+//!
+//! **Eventual writes.** A reader that needs no token may also claim the chosen state together with the eventual writes
+//! that the state has not absorbed. Before that claim is confirmed, *all* replicas must share it: they have accepted
+//! that very ballot, have promised no higher one, and hold those very writes. Then no replica ever accepts a later
+//! state that lacks the writes:
+//! - A promise from now on reports them.
+//! - A replica rejects the ballot of an earlier promise that a crash or a purge has hidden.
+//! - A replica whose promise the proposer has not used [checks](super::proposer) the state.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::acceptor::Accepted;
 use super::ballot::Ballot;
 use super::message::View;
 use super::state::PaxosState;
-use crate::Options;
 use crate::version::siblings::Known;
+use crate::{KeyRecord, Options};
 
 /// Says that no state of a key is newer than the one that was chosen at a ballot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Claim {
     /// The key.
     pub key: Bytes,
     chosen: Ballot,
-    /// The writes that the chosen state has seen.
+    /// The writes that the answer has seen.
     known: Known,
 }
 
@@ -45,10 +54,27 @@ impl Claim {
         (is_settled && !state.votes.blocks_reads(options)).then_some((claim, state))
     }
 
-    /// Whether a replica with this view confirms the claim. `is_own` says that the claim came from this replica.
+    /// Returns the claim of a record's eventual view, or `None` if the key needs a read of its own.
     #[must_use]
-    pub fn holds_at(&self, view: &View, is_own: bool) -> bool {
-        let is_newest = if is_own { view.accepted == self.chosen } else { view.accepted <= self.chosen };
+    pub fn of_eventual(key: Bytes, record @ KeyRecord { eventual, paxos, .. }: &KeyRecord) -> Option<Self> {
+        let is_shown = |Accepted { ballot, state }: &Accepted| {
+            *ballot == paxos.decided && eventual.known().includes(state.siblings.known()) && !state.votes.is_held()
+        };
+        let claim = Self { key, chosen: paxos.accepted_at(), known: eventual.known().clone() };
+        (eventual.is_plain() && paxos.accepted.as_deref().is_none_or(is_shown) && claim.is_shared_by(record))
+            .then_some(claim)
+    }
+
+    /// Whether a replica with this record shares the claim of an eventual view.
+    #[must_use]
+    pub fn is_shared_by(&self, KeyRecord { eventual, paxos, .. }: &KeyRecord) -> bool {
+        paxos.accepted_at() == self.chosen && paxos.promised <= self.chosen && *eventual.known() == self.known
+    }
+
+    /// Whether a replica with this view confirms the claim. `is_source` says that the claim came from this replica.
+    #[must_use]
+    pub fn holds_at(&self, view: &View, is_source: bool) -> bool {
+        let is_newest = if is_source { view.accepted == self.chosen } else { view.accepted <= self.chosen };
         is_newest && self.known.includes(&view.known)
     }
 

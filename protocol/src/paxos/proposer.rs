@@ -16,7 +16,8 @@
 //! - *If nothing changed, `S` is known to be chosen, and no operation has joined*: answer. A single failed
 //!   compare-and-set needs no record on its first attempt.
 //! - *Second phase*: ask every replica to accept the new state. *Upon a majority*: it is chosen; answer, and tell the
-//!   replicas.
+//!   replicas. A replica whose promise was not used refuses a state that lacks one of its eventual writes, because a
+//!   [read](super::claim) may have shown that write.
 //! - *Upon promises of replicas that have forgotten operations with a record*: raise the horizon of the state that is
 //!   extended, in the first phase.
 //! - *If no answer could carry the new state*: refuse the operations. A put or delete leaves one version and is never
@@ -410,7 +411,7 @@ impl Proposer {
                     rejected: BTreeSet::new(),
                     steps,
                 };
-                return self.accept(now, accepting, out);
+                return self.accept(now, accepting, &Promises::new(), out);
             }
         }
         let is_for_offer = self.may_offer();
@@ -444,11 +445,16 @@ impl Proposer {
         self.plan.homes.iter().filter(|node| !self.down.contains(node)).collect()
     }
 
-    /// Sends the request of the second phase to these replicas.
-    fn ask_to_accept(&self, replicas: impl IntoIterator<Item = NodeId>, out: &mut Out) {
+    /// Sends the request of the second phase to these replicas. `is_used` says whose promise the state was built from.
+    fn ask_to_accept(
+        &self,
+        replicas: impl IntoIterator<Item = NodeId>,
+        is_used: impl Fn(NodeId) -> bool,
+        out: &mut Out,
+    ) {
         let Phase::Accepting(accepting) = &self.phase else { return };
         for node in replicas {
-            if let Some(request) = self.second_phase_request(accepting, node) {
+            if let Some(request) = self.second_phase_request(accepting, node, is_used(node)) {
                 self.send(node, request, out);
             }
         }
@@ -517,7 +523,7 @@ impl Proposer {
         matches!(&self.phase, Phase::Accepting(accepting) if accepting.proposal.ballot == at)
     }
 
-    fn accept(&mut self, now: Tick, accepting: Accepting, out: &mut Out) {
+    fn accept(&mut self, now: Tick, accepting: Accepting, used: &Promises, out: &mut Out) {
         let carried: usize = accepting.proposal.state.versions().map(Siblings::carried_bytes).sum();
         let bytes = accepting.proposal.state.bytes() - carried;
         // The end of a transaction adds little but a copy of its result, which still fits into a message.
@@ -535,7 +541,7 @@ impl Proposer {
         self.arm_resend(now, out);
         let replicas = self.reachable();
         replicas.iter().for_each(|node| self.reports.asked(*node));
-        self.ask_to_accept(replicas, out);
+        self.ask_to_accept(replicas, |node| used.contains_key(&node), out);
     }
 
     /// The new state would not fit into a reply. The round's operations fail, and the other queued ones begin again.
@@ -696,7 +702,7 @@ impl Proposer {
         match self.preparing() {
             Some(_) if self.prepares_offer() => self.prepare_all(out),
             Some(ballot) => open.into_iter().for_each(|node| self.send(node, self.prepare(ballot), out)),
-            None => self.ask_to_accept(open, out),
+            None => self.ask_to_accept(open, |_| false, out),
         }
         self.resends += 1;
         self.arm_resend(now, out);

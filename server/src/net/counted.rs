@@ -26,6 +26,7 @@ impl Message for ClientMessage<PeerRequest> {
                 | PeerRequest::Ask {
                     question:
                         TaskRequest::Replica(_)
+                        | TaskRequest::ReadMany(..)
                         | TaskRequest::Range(_)
                         | TaskRequest::RangeTo(..)
                         | TaskRequest::RangeUnless(_)

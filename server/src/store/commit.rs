@@ -48,7 +48,7 @@ use super::engine::database::NotOpened;
 use super::engine::stall::NoSpace;
 use super::engine::{self, Engine, stall};
 use super::error::StoreError;
-use super::records::pages;
+use super::records::{pages, values};
 use super::repair::hints::Hints;
 use super::repair::{hints, index};
 use crate::metrics::histogram::Histogram;
@@ -274,7 +274,7 @@ fn write_once(shared @ Shared { database, .. }: &Shared, batch: &Batch) -> Resul
     if batch.writes.iter().any(|(_, write)| matches!(write.change, Change::FillIndex(_))) {
         database.create_index(engine)?;
     }
-    if batch.writes.iter().any(|(_, write)| write.change.pages().is_some()) {
+    if batch.writes.iter().any(|(_, write)| write.change.has_rows()) {
         database.create_pages(engine)?;
     }
     if let Some(shares) = parallel::divide(batch, shared.commit_threads) {
@@ -290,6 +290,7 @@ fn write_once(shared @ Shared { database, .. }: &Shared, batch: &Batch) -> Resul
         }
         let mut changes = with_writes(shared, engine, &Vec::from_iter(&batch.writes), changes);
         pages::add_batch(engine, batch, &mut changes);
+        values::add_batch(engine, batch, &mut changes);
         changes
     })
 }
@@ -305,7 +306,7 @@ fn write_synced(engine: &Engine, changes: impl Fn() -> WriteBatch) -> Result<(),
     Ok(())
 }
 
-/// Adds all that some writes change, except pages.
+/// Adds all that some writes change, except pages and value rows.
 fn with_writes(shared: &Shared, engine: &Engine, writes: &[&Entry], mut changes: WriteBatch) -> WriteBatch {
     // Rewrites go first: they read the state from before this batch.
     for (_, write) in writes {

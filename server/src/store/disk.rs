@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quorate_anti_entropy::index::{Entry, Span};
@@ -25,6 +26,7 @@ use serde::Serialize;
 use super::commit::garbage::RECORD_BYTES;
 use super::commit::queue::Change;
 use super::engine::{ABSENCES_KEY, SCRUB_KEY, USERS_AGE_KEY};
+use super::records::values::{self, Reading, Values};
 use super::records::{encoding, pages};
 use super::repair::index;
 use super::{Durability, Shared, Store, StoreError};
@@ -278,14 +280,14 @@ impl Tables for &Shared {
     fn read_record(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, StoreError> {
         let database = self.database.open_part((key.bucket(), key.partition()))?;
         let stored = database.record(key.as_bytes()).map_err(|error| self.database.failed(&database, error))?;
-        stored.map(|bytes| Ok((self.database.decode(key.as_bytes(), &bytes)?, bytes.len()))).transpose()
+        stored.map(|bytes| self.database.decode((&database, Reading::ForRequest), key.as_bytes(), &bytes)).transpose()
     }
 
     fn read_cached(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, NotCached> {
         self.fetches.probe(|| {
             let database = self.database.open_part(key.part()).or(Err(NotCached))?;
             let stored = database.cached_record(key.as_bytes()).or(Err(NotCached))?;
-            stored.map(|bytes| Ok((encoding::decode(&bytes).or(Err(NotCached))?, bytes.len()))).transpose()
+            stored.map(|bytes| values::decode_cached(&database, key.as_bytes(), &bytes).ok_or(NotCached)).transpose()
         })
     }
 
@@ -296,15 +298,22 @@ impl Tables for &Shared {
     fn write_record(
         &mut self,
         key: &StorageKey,
-        record: &KeyRecord,
+        [before, record]: [&KeyRecord; 2],
         difference: Option<Difference>,
         entries: Vec<u8>,
         history: History,
         pages: PageWrite<'_>,
     ) -> Result<(WriteSeq, usize), StoreError> {
-        let value = (!record.is_empty()).then(|| encoding::encode(record));
-        let bytes = value.as_ref().map_or(0, Vec::len);
-        let change = Change::Record { key: key.clone(), value, difference, entries, history, pages: pages.into() };
+        let may_have_rows = |record| self.has_value_rows.load(Ordering::Relaxed) && values::may_have_rows(record);
+        let (value, values) = if may_have_rows(record) {
+            let (value, values) = values::split(record, self.nonce.0 as u64);
+            (Some(value), Some(values))
+        } else {
+            ((!record.is_empty()).then(|| encoding::encode(record)), may_have_rows(before).then(Values::new))
+        };
+        let bytes = value.iter().chain(values.iter().flat_map(Values::values)).map(Vec::len).sum();
+        let change =
+            Change::Record { key: key.clone(), value, values, difference, entries, history, pages: pages.into() };
         let (seq, _commit) = self.queue.push(change, Durability::Buffered)?;
         Ok((seq, bytes))
     }

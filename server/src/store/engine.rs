@@ -7,7 +7,7 @@
 //! Five tables (column families): `default` holds the records, so that the hot path needs no handle; `meta` the node
 //! record, what is remembered of peers, and which deleted keys are purged; `hints` what is kept for other nodes.
 //! `index` is added if it is missing, see [`super::repair::index`]. `pages` is added
-//! with the first large collection, see [`super::records::pages`].
+//! with the first large collection or value, see [`super::records::pages`].
 //!
 //! **Why these options.**
 //! - *Recovery mode*: the default stops at the first bad log record and opens successfully, so a flipped bit would
@@ -439,6 +439,15 @@ impl Engine {
     pub(super) fn page(&self, row: &[u8]) -> Result<Option<Bytes>, rocksdb::Error> {
         let Some(table) = self.pages() else { return Ok(None) };
         Ok(self.db.get_cf_opt(&table, row, &self.reads)?.map(Bytes::from))
+    }
+
+    /// Returns a row of the table of pages without copying it.
+    pub(super) fn value(
+        &self,
+        row: &[u8],
+        reads: Option<&ReadOptions>,
+    ) -> Result<Option<DBPinnableSlice<'_>>, rocksdb::Error> {
+        self.pages().map_or(Ok(None), |table| self.db.get_pinned_cf_opt(&table, row, reads.unwrap_or(&self.reads)))
     }
 
     /// Returns a row of the table of pages, if the memtables or the block cache have the row.

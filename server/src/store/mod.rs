@@ -55,7 +55,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -174,6 +174,8 @@ pub(crate) struct Shared {
     /// The node's state, to which commits are reported.
     storage: Arc<Storage>,
     nonce: Nonce,
+    /// Whether the directory's format allows [rows of large values](records::values).
+    has_value_rows: AtomicBool,
     hints: hints::Hints,
     rules: Options,
     commit_threads: usize,
@@ -238,6 +240,7 @@ impl Store {
         let path = Some(directory::database_path(directory));
         let (mut store, mut opened) = Self::load(directory, path, engine, &last, options)?;
         opened.standing = opened.last.directory(is_moved);
+        store.shared.has_value_rows.store(identity.version.has_value_rows(), Ordering::Relaxed);
         store.identity = Some(Mutex::new(identity));
         store._lock = Some(lock);
         // An earlier release may have marked the directory for a layout that it never stored.
@@ -316,6 +319,7 @@ impl Store {
             fetches: Default::default(),
             storage,
             nonce: last.nonce,
+            has_value_rows: AtomicBool::new(true),
             hints,
             rules: options.rules,
             commit_threads: options.commit_threads(),
@@ -457,6 +461,7 @@ impl Store {
         let Some(mut identity) = self.identity.as_ref().map(Mutex::lock) else { return Ok(()) };
         let marked = identity::Identity { version: version.max(identity.version), ..identity.clone() };
         marked.write(&self.directory)?;
+        self.shared.has_value_rows.store(marked.version.has_value_rows(), Ordering::Relaxed);
         *identity = marked;
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! Records: their [`encoding`], reads that miss the caches ([`fetch`]), and reads in key order ([`scan`], [`range`]).
+//! Records: their [`encoding`] and large [`values`], reads that miss the caches ([`fetch`]), and reads in key order
+//! ([`scan`], [`range`]).
 
 pub(crate) mod encoding;
 pub(crate) mod fetch;
@@ -6,3 +7,4 @@ pub(crate) mod names;
 pub(crate) mod pages;
 pub(crate) mod range;
 pub(crate) mod scan;
+pub(crate) mod values;

@@ -27,6 +27,7 @@ use super::Shared;
 use super::engine::database::Database;
 use super::engine::{Engine, bounded};
 use super::records::pages::Rows;
+use super::records::values::Reading;
 use super::repair::index::complete;
 
 /// How often an idle snapshot checks whether the database waits for it.
@@ -137,13 +138,16 @@ fn read(
     database.open_part(part)?;
     let (prefix, mut page) = (prefix(part.1, part.0), PageBuilder::default());
     let failed = |error| database.failed(engine, error);
+    let decode = |key: &[u8], stored: &[u8]| {
+        database.decode((engine, Reading::In(snapshot)), key, stored).map(|(record, _)| record)
+    };
     match selection {
         Selection::After(after) => {
             let mut walk = snapshot.raw_iterator_opt(bounded(after_prefix(&prefix)));
             // The least byte string above a key is the key with a zero byte behind it.
             walk.seek(after.map_or_else(|| prefix.to_vec(), |after| [&prefix[..], &after, &[0]].concat()));
             while let Some((stored, value)) = walk.item()
-                && page.record(&stored[PREFIX_BYTES..], database.decode(stored, value)?)
+                && page.record(&stored[PREFIX_BYTES..], decode(stored, value)?)
             {
                 walk.next();
             }
@@ -154,7 +158,7 @@ fn read(
             for key in keys {
                 let stored = [&prefix[..], &key].concat();
                 if let Some(value) = snapshot.get(&stored).map_err(failed)?
-                    && !page.record(&key, database.decode(&stored, &value)?)
+                    && !page.record(&key, decode(&stored, &value)?)
                 {
                     break;
                 }

@@ -113,3 +113,46 @@ async fn a_peer_lists_only_partitions_that_differ() {
     assert_eq!(scanned(&n1.server).await, all);
     assert!((1..KEYS / 5).contains(&read_at_peer()), "{}", read_at_peer());
 }
+
+/// What `DBSIZE` takes for a large bucket: the keys of the partitions on which replicas agree, and how many do not.
+async fn estimated(node: &TestNode) -> (u64, usize) {
+    let (node, bucket) = (&node.server.node, BucketId(0));
+    let partitions = Range::default().partitions(node.layout().partitions());
+    let estimate = service::scan::count::estimate(node, bucket, Level::Quorum, partitions).await.expect("it exists");
+    (estimate.keys, estimate.left.len())
+}
+
+/// `DBSIZE` once took the fullest replica of each partition.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_estimate_does_not_count_keys_that_only_a_lagging_replica_has() {
+    let mut cluster = TestCluster::of(3, &["coordination.hedge_after=1s"]).await;
+    let nodes = [N1, N2, N3].map(|node| cluster.start(node));
+    for node in &nodes {
+        store(node, "kept", version(1, Body::Value("v".into()))).await;
+        build_trees(&node.server.node).await;
+    }
+    store(&nodes[0], "deleted elsewhere", version(2, Body::Value("v".into()))).await;
+    nodes[0].connect();
+    nodes[0].until_up(N2).await;
+    nodes[0].until_up(N3).await;
+    assert_eq!(estimated(&nodes[0]).await, (1, 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_estimate_leaves_a_partition_to_a_scan_if_no_majority_agrees() {
+    let (_cluster, [n1, n2]) = equal_replicas().await;
+    store(&n2, "key:000 and more", version(2, Body::Value("v".into()))).await;
+    let (keys, left) = estimated(&n1).await;
+    assert!(left == 1 && (KEYS - KEYS / 10..=KEYS).contains(&keys), "{keys} keys, and {left} partitions left");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_count_of_expiring_keys_reads_none() {
+    let (_cluster, nodes) = equal_replicas().await;
+    for (key, at_ms, keys) in [("later", u64::MAX / 2, KEYS + 1), ("key:001", 1, KEYS), ("key:002", 2, KEYS - 1)] {
+        for node in &nodes {
+            store(node, key, version(2, Body::Expiring { value: "v".into(), at_ms })).await;
+        }
+        assert_eq!(counted(&nodes[0], false).await, (keys, false), "{key}");
+    }
+}

@@ -2,7 +2,7 @@
 
 use quorate_node::message::{RangeRequest, TaskRequest, TaskResponse};
 use quorate_node::replica::storage::Census;
-use quorate_node::service::read_many::Claims;
+use quorate_node::service::read_many::replica::{Question, Terms};
 use quorate_node::service::scan::equal::{Differences, Others, RangeUnless};
 use quorate_node::service::scan::held::{HeldPage, Wanted};
 use quorate_protocol::api::range::{Range, RangeEnd};
@@ -49,8 +49,15 @@ fn the_bytes_of_version_22_are_frozen() {
     line(lines, "count within a window", &Function::IncrementWithin(-3, Some(7)));
     let view = View { accepted: Ballot::default(), decided: Ballot::default(), known: Default::default(), state: None };
     let claims = Vec::from_iter(Claim::of(key(), view, Options::default()).map(|(claim, _)| claim));
-    let claims = Claims { keyspace: BucketId(2), epoch: RingEpoch(7), micros_left: 9, claims };
-    line(lines, "claims", &TaskRequest::Confirm(claims));
+    let asked = |question| {
+        TaskRequest::ReadMany(Terms { keyspace: BucketId(2), epoch: RingEpoch(7), micros_left: 9 }, question)
+    };
+    line(lines, "states of many keys", &asked(Question::States(vec![key()])));
+    line(
+        lines,
+        "claims",
+        &[Question::Share, Question::Confirm, Question::ConfirmAtSource].map(|it| asked(it(claims.clone()))),
+    );
     line(lines, "confirmed", &TaskResponse::Confirmed(vec![true, false]));
     scans(lines);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-22.txt");
@@ -72,7 +79,7 @@ fn scans(lines: &mut String) {
         bytes_max: None,
     };
     line(lines, "census asked", &TaskRequest::Census(request.clone()));
-    line(lines, "census", &TaskResponse::Census(vec![Census { hash: Some(300), keys: 5, is_exact: true }]));
+    line(lines, "census", &TaskResponse::Census(vec![Census { hash: Some(300), keys: Some(5), is_exact: true }]));
     let unless =
         RangeUnless { request, end: RangeEnd::default(), bytes_max: Some(400), hashes: vec![(partition, 300)] };
     line(lines, "range unless", &TaskRequest::RangeUnless(unless.into()));

@@ -43,11 +43,11 @@ const COMMANDS: [&str; 10] = [
 ];
 
 /// Here the keys of a pipeline have different replicas.
-const FIVE: Shape = Shape { nodes: 5, ..Shape::WITH_GATEWAYS };
+pub(super) const FIVE: Shape = Shape { nodes: 5, ..Shape::WITH_GATEWAYS };
 
 type History = RefCell<Vec<Task<Atomic>>>;
 
-fn simulate<T: 'static>(seed: u64, shape: Shape, test: impl AsyncFnOnce(Cluster) -> T + 'static) -> T {
+pub(super) fn simulate<T: 'static>(seed: u64, shape: Shape, test: impl AsyncFnOnce(Cluster) -> T + 'static) -> T {
     let harness = move || Harness { threads: Box::new(threads::Lockstep::new(seed)), bug: None };
     let (done, result) = std::sync::mpsc::channel();
     cluster::run(Weather::calm(seed), shape, Some(Rc::new(harness)), async move |cluster| {

@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use futures::future::try_join_all;
-use quorate_client::{Scan, Sibling};
+use quorate_client::{Level, Scan, Sibling};
 use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_ring::{PartitionId, SLOTS};
+use quorate_server::Useful;
 use tokio::time::Instant;
 
 use super::data::strings::type_of;
@@ -32,13 +32,7 @@ use crate::redis::resp::{Answer, Error, REPLY_BYTES_MAX, Reply, SYNTAX, TOO_LONG
 /// Most keys that one call takes from one partition.
 const COUNT_MAX: usize = 16_384;
 
-/// The nodes' estimates include keys that have just expired. So `DBSIZE` asks for one only if a few partitions
-/// have this many keys each, or else if the bucket has `FIRST_KEYS`.
-const SAMPLED_KEYS: u64 = 8;
-const SAMPLED_PARTITIONS: u16 = 3;
-const FIRST_KEYS: u64 = 500;
-
-/// `DBSIZE` reads all keys unless the estimate is higher than this number.
+/// `DBSIZE` takes no estimate for a bucket of up to this many keys.
 const EXACT_KEYS_MAX: u64 = 10_000;
 
 /// JavaScript counts exactly up to here.
@@ -123,15 +117,32 @@ impl Caller {
         let mut found = Vec::new();
         for key in keys {
             let begun = Instant::now();
-            let mut is_wanted = glob::matches(options.pattern, &key);
+            found.extend(glob::matches(options.pattern, &key).then_some(key));
             yield_if_due(begun).await;
-            if is_wanted && options.wanted_type.is_some() {
-                let cell = |siblings: &[Sibling]| Ok(Cell::new(newest(siblings), 0));
-                is_wanted = options.wants(&peek(&self.bucket, &key, cell, |cell| type_of(cell, &[])).await?);
-            }
-            found.extend(is_wanted.then_some(Reply::Bulk(key)));
         }
-        Ok(Reply::Array(vec![Reply::bulk(next), Reply::Array(found)]))
+        if options.wanted_type.is_some() {
+            found = self.of_wanted_type(found, options).await?;
+        }
+        Ok(Reply::Array(vec![Reply::bulk(next), Reply::Array(found.into_iter().map(Reply::Bulk).collect())]))
+    }
+
+    /// Keeps the keys of the type that a scan wants. They are read together, as far as that is possible.
+    async fn of_wanted_type(&self, keys: Vec<Bytes>, options: &Options<'_>) -> Result<Vec<Bytes>, Error> {
+        let read = if self.is_linearizable() { self.read_many(self.db, &keys, Useful::Each).await } else { Vec::new() };
+        let (mut read, mut wanted) = (read.into_iter(), Vec::new());
+        for key in keys {
+            let known = read.next().flatten().and_then(|found| {
+                let mut cell = Cell::new(found.body, 0);
+                type_of(&mut cell, &[]).ok().filter(|_| cell.trial.is_none())
+            });
+            let cell = |siblings: &[Sibling]| Ok(Cell::new(newest(siblings), 0));
+            let its_type = match known {
+                Some(its_type) => its_type,
+                None => peek(&self.bucket, &key, cell, |cell| type_of(cell, &[])).await?,
+            };
+            wanted.extend(options.wants(&its_type).then_some(key));
+        }
+        Ok(wanted)
     }
 
     async fn matching(&self, pattern: &[u8]) -> Answer {
@@ -152,22 +163,17 @@ impl Caller {
     }
 
     async fn count(&self) -> Result<u64, Error> {
-        let bucket = self.bucket_for_scans();
-        if let Some(counted) = bucket.keys().count_at_once().await?.filter(|counted| counted.left.is_empty()) {
-            return Ok(counted.keys);
+        let keys = self.bucket_for_scans().keys();
+        let mut counted = keys.count_at_once().await?;
+        let level = if self.is_linearizable() { Some(Level::Quorum) } else { self.scoped_level() };
+        if let Some((exact, level)) = counted.as_mut().filter(|it| !it.left.is_empty()).zip(level)
+            && let Some(more) =
+                self.gateway.node.estimate_count(self.bucket_id(self.db), level, exact.left.clone()).await
+            && exact.keys + more.keys > EXACT_KEYS_MAX
+        {
+            (exact.keys, exact.left) = (exact.keys + more.keys, more.left);
         }
-        let sampled = 0..SAMPLED_PARTITIONS.min(self.gateway.client.ring().partitions().count());
-        let sample = |partition| bucket.keys().partition(PartitionId(partition)).limit(SAMPLED_KEYS).count();
-        if try_join_all(sampled.map(sample)).await?.into_iter().any(|keys| keys < SAMPLED_KEYS) {
-            let first = bucket.keys().limit(FIRST_KEYS).count().await?;
-            if first < FIRST_KEYS {
-                return Ok(first);
-            }
-        }
-        Ok(match self.gateway.node.estimate_keys(bucket.name()).await {
-            Some(estimate) if estimate > EXACT_KEYS_MAX => estimate,
-            _ => bucket.keys().count_by_scan().await?,
-        })
+        Ok(keys.count_rest(counted).await?)
     }
 
     /// About `count` keys from the cursor on, and the next cursor.

@@ -150,7 +150,10 @@ impl Caller {
 
     /// Begins a transaction that writes. A `SET` in it is a plain put, as it is alone.
     pub(crate) fn commit(&self) -> Commit {
-        self.bucket.commit().until_written().with_plain_puts(self.gateway.version().has_plain_values())
+        let commit = self.bucket.commit().with_plain_puts(self.gateway.version().has_plain_values());
+        // Between near nodes the wait is short, and spares the next command keys that are still held.
+        let may_answer_early = self.gateway.node.has_distance() && self.is_linearizable() && !self.is_direct();
+        if may_answer_early { commit } else { commit.until_written() }
     }
 
     pub(crate) fn takes_blind_writes(&self) -> bool {

@@ -89,7 +89,7 @@ impl Tables for DiskHost<'_> {
     fn write_record(
         &mut self,
         key: &StorageKey,
-        record: &KeyRecord,
+        [_, record]: [&KeyRecord; 2],
         difference: Option<Difference>,
         entries: Vec<u8>,
         History { is_logged, traces }: History,

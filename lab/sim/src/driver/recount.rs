@@ -38,7 +38,8 @@ impl Node {
     }
 
     /// Whether each complete counter, in memory and in the journal, equals what the records give. An expiry
-    /// counter has its key once or not at all, and no key without an expiry. An exact census has no doubtful key.
+    /// counter has its key once or not at all, and no key without an expiry. An exact census counts no doubtful
+    /// or expired key.
     pub(super) fn has_true_prefix_counts(&self, options: &Options) -> bool {
         let journal = self.disk.current().replay().prefixes;
         Key::all(options).all(|key| {
@@ -47,9 +48,14 @@ impl Node {
             let expires = record.is_some_and(|record| record.eventual.expires_ms().is_some());
             let expired = self.node().storage.expired.of(stored.part(), b"").unwrap_or_default();
             let storage = &self.node().storage;
-            let census = storage.census(stored.bucket(), &[stored.partition()], storage.last_durable())[0];
-            let is_true = || census.keys == held.keys && !record.is_some_and(is_doubtful);
-            (!census.is_exact || census.hash.is_none() || is_true())
+            let is_true_at = |ms| {
+                let census = storage.census(stored.bucket(), &[stored.partition()], storage.last_durable(), ms)[0];
+                let has_value = record.is_some_and(|it| it.eventual.has_value_at(ms)) && expired.keys == 0;
+                let is_true =
+                    || census.keys == Some(held.keys * u64::from(has_value)) && !record.is_some_and(is_doubtful);
+                !census.is_exact || census.hash.is_none() || is_true()
+            };
+            [0, u64::MAX - 1].into_iter().chain(record.and_then(|it| it.eventual.expires_ms())).all(is_true_at)
                 && (expired == Usage::default() || (expires && expired == held))
                 && self.node().storage.prefixes.of(stored.part()).iter().all(|(_, counted)| *counted == held)
                 && journal.get(&stored.part()).is_none_or(|all| all.values().all(|counted| *counted == held))

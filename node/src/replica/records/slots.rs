@@ -39,6 +39,15 @@ pub(super) struct Held {
     pub(super) volatile: Volatile,
     /// The last sweep before the volatile state changed.
     pub(super) since: u32,
+    /// When a value of the learnt state expires. Never is the greatest number.
+    pub(super) expires_ms: u64,
+}
+
+impl Held {
+    pub(super) fn new(volatile: Volatile, since: u32, stored: &KeyRecord) -> Self {
+        let learnt = stored.paxos.accepted.as_ref().filter(|_| volatile.shows_more_than(stored));
+        Self { volatile, since, expires_ms: learnt.and_then(|it| it.state.siblings.expires_ms()).unwrap_or(u64::MAX) }
+    }
 }
 
 /// The in-memory state of one key. A key without such state has no slot.
@@ -378,7 +387,7 @@ pub(super) mod tests {
     }
 
     pub(crate) fn hold(slots: &mut Slots, n: usize) {
-        slots.update(&key(n), |slot| slot.held = Some(Held { volatile: Volatile::default(), since: 0 }));
+        slots.update(&key(n), |slot| slot.held = Some(Held::new(Volatile::default(), 0, &KeyRecord::default())));
     }
 
     pub(crate) fn queue(slots: &mut Slots, n: usize, seq: WriteSeq, bytes: usize) {

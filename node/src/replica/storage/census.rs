@@ -3,6 +3,8 @@
 //! A Merkle tree includes writes that are not durable yet, and counts keys that a scan may not show. So the replica
 //! also keeps each part's last write, and its number of [doubtful](quorate_anti_entropy::index::is_doubtful) keys. Both
 //! are in memory only: a new process knows that number once it has read the part's records, as a scrub does.
+//!
+//! The [expired](super::expired) keys are subtracted. That is exact until the next key of the part expires.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -23,8 +25,8 @@ use crate::task::lock;
 pub struct Census {
     /// The Merkle hash, if that is the hash of the durable records.
     pub hash: Option<u64>,
-    /// The number of keys with a value.
-    pub keys: u64,
+    /// The number of keys with a value, if the replica has counted those that have expired.
+    pub keys: Option<u64>,
     /// Whether a scan shows just that many keys.
     pub is_exact: bool,
 }
@@ -45,6 +47,10 @@ pub(super) struct Notes {
     pub(super) doubtful: u64,
     /// Whether the part has records of an earlier process that this one has not counted.
     pub(super) is_unread: bool,
+    /// No key expires before this time, unless the counter of expired keys has it.
+    pub(super) next_end_ms: u64,
+    /// No key expires before this time that was written since the last search for the next end began.
+    pub(super) written_end_ms: u64,
 }
 
 /// The notes of all parts.
@@ -79,6 +85,10 @@ impl AllNotes {
         let (notes, [before, after]) = (self.of(part), difference.summaries.map(|it| u64::from(it.is_doubtful)));
         notes.doubtful = notes.doubtful.wrapping_add(after).wrapping_sub(before);
         notes.last_write = notes.last_write.max(seq);
+        if let Some(end_ms) = difference.summaries[1].end_ms() {
+            (notes.next_end_ms, notes.written_end_ms) =
+                (notes.next_end_ms.min(end_ms), notes.written_end_ms.min(end_ms));
+        }
     }
 
     pub(super) fn wipe(&mut self, part: StoredPart, seq: WriteSeq) {
@@ -97,16 +107,22 @@ impl Storage {
         self.stripes.iter().for_each(|stripe| drop(lock(stripe)));
     }
 
-    /// Returns the census of some partitions. One that was written after the write `durable` has no hash.
-    pub fn census(&self, bucket: BucketId, partitions: &[PartitionId], durable: WriteSeq) -> Vec<Census> {
-        let locked = lock(&self.trees);
+    /// Returns the census of some partitions at the time `now_ms`, or later. One that was written after the write
+    /// `durable` has no hash.
+    pub fn census(&self, bucket: BucketId, partitions: &[PartitionId], durable: WriteSeq, now_ms: u64) -> Vec<Census> {
+        let (expired_in, locked) = (self.expired.locked(), lock(&self.trees));
         let all = locked.notes.of_bucket(bucket);
         let of = |partition: &PartitionId| {
             let notes = all.get(usize::from(partition.0)).copied().unwrap_or_default();
+            let unexpired = |KeyCounts { live, expiring, .. }| match expiring {
+                0 => Some(live),
+                _ => live.checked_sub(expired_in((bucket, *partition)).filter(|_| notes.next_end_ms > now_ms)?),
+            };
+            let keys = locked.trees.counted_keys(bucket, *partition).and_then(unexpired);
             Census {
                 hash: locked.trees.sum(Part::whole(bucket, *partition), &[]).filter(|_| notes.last_write <= durable),
-                keys: locked.trees.counts(bucket, *partition).live,
-                is_exact: !notes.is_unread && notes.doubtful == 0,
+                keys,
+                is_exact: keys.is_some() && !notes.is_unread && notes.doubtful == 0,
             }
         };
         partitions.iter().map(of).collect()

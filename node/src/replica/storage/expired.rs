@@ -1,19 +1,19 @@
 //! Expiry counters: the keys and bytes of each part that have expired, and still have their record.
 //!
-//! **Promise.** A key stops counting for size quotas and `DBSIZE` about a second after it has expired, whichever peers
+//! **Promise.** A key stops counting for size quotas about a second after it has expired, whichever peers
 //! are down. The Merkle trees count it until its value is removed, so the replica subtracts these counters.
 //!
 //! A counter follows the [index] by time, and reads each expired record once. It is in memory only: a new process reads
 //! those records again.
 //!
 //! **Rules.**
-//! - *Once a second*: extend each counter's spans of the index to the present, and read them page by page.
+//! - *Once a second, and before a census*: write back the learnt states that have expired. Extend each counter's spans
+//!   of the index to the present. If a key of the part may have expired, read them page by page, and find the next one.
 //! - *Upon a write to a key that was counted*: add the difference.
 //! - *Upon a write to a key in those spans*: note its size. That replaces what a page shows of the key.
 //! - *Upon a new prefix, or a clock that was set back*: count the part again.
 //!
-//! **Missing.** A part without an index is not counted. A key is counted whole, once its last value has expired. A
-//! linearizable write is counted only after its write-back.
+//! **Missing.** A part without an index is not counted. A key is counted whole, once its last value has expired.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -25,9 +25,10 @@ use quorate_anti_entropy::merkle::{Difference, KeyCounts};
 use quorate_protocol::admission::quota::Usage;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 
+use super::Storage;
 use crate::env::Disk;
 use crate::replica::loading::load_all;
-use crate::task::{AT_ONCE_MAX, Throttle, lock};
+use crate::task::{AT_ONCE_MAX, FairMutex, Throttle, lock};
 use crate::{Env, Node};
 
 /// How often to count, in microseconds.
@@ -51,6 +52,8 @@ pub struct Expired {
     /// No counter looks beyond this time. So a write of a key that expires later takes no lock here.
     by_ms: AtomicU64,
     parts: Mutex<BTreeMap<StoredPart, Counter>>,
+    /// Held by the task that counts.
+    counting: FairMutex<()>,
 }
 
 #[derive(Debug)]
@@ -67,6 +70,8 @@ struct Counter {
     by_ms: u64,
     /// Whether the counter may lack keys that expired long ago.
     is_behind: bool,
+    /// Whether the first count has not ended.
+    is_new: bool,
 }
 
 impl Counter {
@@ -78,7 +83,12 @@ impl Counter {
             written: Found::new(),
             by_ms: 0,
             is_behind,
+            is_new: true,
         }
+    }
+
+    fn of(&self, prefix: &[u8]) -> Option<Usage> {
+        self.by_prefix.get(prefix).copied().filter(|_| !self.is_behind)
     }
 
     fn extend(&mut self, part: StoredPart, by_ms: u64) {
@@ -119,19 +129,26 @@ impl Counter {
         self.spans.iter_mut().for_each(|span| span.start = end.clamp(&span.start, &span.end).to_vec());
     }
 
-    /// Ends a count. The next one reads what is left of the spans.
-    fn end(&mut self) {
+    /// Ends a count. The next one reads what is left of the spans. Returns the spans of all that is not counted.
+    fn end(&mut self, part: StoredPart) -> [Span; 2] {
         self.spans.iter_mut().for_each(|span| span.end.clone_from(&span.start));
-        (self.written, self.is_behind) = (Found::new(), false);
+        (self.written, self.is_behind, self.is_new) = (Found::new(), false, false);
+        let mut uncounted = index::expiring(part, 0, u64::MAX);
+        uncounted.iter_mut().zip(&self.spans).for_each(|(span, counted)| span.start.clone_from(&counted.end));
+        uncounted
     }
 }
 
 impl Expired {
     /// The usage of a part's expired keys under a prefix. None while the replica reads those that expired long ago.
     pub fn of(&self, part: StoredPart, prefix: &[u8]) -> Option<Usage> {
+        lock(&self.parts).get(&part).map_or(Some(Usage::default()), |counter| counter.of(prefix))
+    }
+
+    /// Returns a function that tells the number of a part's expired keys. No counter changes until it is dropped.
+    pub(super) fn locked(&self) -> impl Fn(StoredPart) -> Option<u64> {
         let parts = lock(&self.parts);
-        let Some(counter) = parts.get(&part) else { return Some(Usage::default()) };
-        counter.by_prefix.get(prefix).copied().filter(|_| !counter.is_behind)
+        move |part| Some(parts.get(&part).filter(|counter| !counter.is_new)?.of(b"")?.keys)
     }
 
     /// Counts a write. The caller holds the key's lock, and has queued the write.
@@ -182,26 +199,67 @@ pub(crate) async fn keep_counting_expired(node: &Node<impl Env>) {
     }
 }
 
-/// Counts the keys that have expired by now. Returns the number of parts that have keys with an expiry. Only one task
-/// may call this.
+/// Counts the keys that have expired by now. Returns the number of parts that have keys with an expiry.
 pub async fn count_expired(node: &Node<impl Env>) -> usize {
-    let storage = &node.storage;
+    let _alone = node.storage.expired.counting.lock().await;
+    let (storage, now_ms) = (&node.storage, node.earliest_ms());
+    let _the_next_count_tries_again = node.disk.access(|disk| storage.write_expired(disk, now_ms));
     let expiring = |(part, counts): (StoredPart, KeyCounts)| (counts.expiring > 0).then_some(part);
     let parts: Vec<_> = storage.with_trees(|trees| trees.parts().filter_map(expiring).collect());
     let prefixes = |part| storage.prefixes.of(part).into_iter().map(|(prefix, _)| prefix).chain([Bytes::new()]);
     let wanted: Vec<_> = parts.iter().map(|part| (*part, prefixes(*part).collect())).collect();
-    storage.expired.extend(&wanted, node.earliest_ms());
+    storage.expired.extend(&wanted, now_ms);
+    let due = Vec::from_iter(parts.iter().copied().filter(|part| storage.begin_expiry_count(*part)));
     // The index shows only what is durable.
-    let is_synced = parts.is_empty() || node.disk.sync().await.is_ok();
-    for part in &parts {
-        while is_synced && count_page(node, *part).await.is_some() {}
-        storage.expired.with(*part, Counter::end);
+    let is_synced = due.is_empty() || node.disk.sync().await.is_ok();
+    for part in due {
+        let mut entries = 0;
+        while is_synced && let Some(more) = count_page(node, part).await {
+            entries += more;
+        }
+        let end = |counter: &mut Counter| (counter.unread().is_empty().then_some(counter.by_ms), counter.end(part));
+        if let Some((counted_ms, uncounted)) = storage.expired.with(part, end) {
+            let next_ms = match counted_ms.filter(|_| is_synced) {
+                None => 0,
+                // Where keys expire every second, the search would be in vain.
+                Some(ms) if entries > 0 => ms + 1,
+                Some(ms) => first_ms(node, part, uncounted).await.unwrap_or(ms + 1),
+            };
+            let mut trees = lock(&storage.trees);
+            let notes = trees.notes.of(part);
+            notes.next_end_ms = notes.written_end_ms.min(next_ms);
+        }
     }
     parts.len()
 }
 
-/// Counts the next page of a part. None if no page is left, or the page cannot be read.
-async fn count_page(node: &Node<impl Env>, part: StoredPart) -> Option<()> {
+impl Storage {
+    /// Returns whether a part's index must be read. If no key can have expired, completes the part's counter instead.
+    fn begin_expiry_count(&self, part: StoredPart) -> bool {
+        let Some((by_ms, is_new)) = self.expired.with(part, |it| (it.by_ms, it.is_new)) else { return false };
+        let mut trees = lock(&self.trees);
+        let notes = trees.notes.of(part);
+        if is_new || notes.next_end_ms <= by_ms {
+            (notes.next_end_ms, notes.written_end_ms) = (if is_new { 0 } else { notes.next_end_ms }, u64::MAX);
+            return true;
+        }
+        drop(trees);
+        self.expired.with(part, |counter| counter.add(Found::new(), &counter.spans[1].end.clone()));
+        false
+    }
+}
+
+/// The earliest time in some spans of the index. None if the index cannot be read.
+async fn first_ms(node: &Node<impl Env>, part: StoredPart, spans: [Span; 2]) -> Option<u64> {
+    let mut first_ms = u64::MAX;
+    for span in spans {
+        first_ms = node.disk.read_index(part, vec![span], 1).await?.iter().map(index::time_ms).fold(first_ms, u64::min);
+    }
+    Some(first_ms)
+}
+
+/// Counts the next page of a part, and returns its length. None if no page is left, or the page cannot be read.
+async fn count_page(node: &Node<impl Env>, part: StoredPart) -> Option<usize> {
     let spans = node.storage.expired.with(part, |counter| counter.unread())?;
     let end = spans.last()?.end.clone();
     let entries = node.disk.read_index(part, spans, KEYS_MAX).await?;
@@ -221,7 +279,7 @@ async fn count_page(node: &Node<impl Env>, part: StoredPart) -> Option<()> {
         }
     }
     node.storage.let_writes_end();
-    node.storage.expired.with(part, |counter| counter.add(page, &end))
+    node.storage.expired.with(part, |counter| counter.add(page, &end)).map(|()| entries.len())
 }
 
 #[cfg(test)]
@@ -273,7 +331,7 @@ mod tests {
                     write(&mut held, &mut counter);
                     counter.add(page, &end);
                 }
-                counter.end();
+                counter.end(PART);
                 let [kim, lee] = held.map(|(ms, bytes)| if ms <= by_ms { usage(bytes) } else { Usage::default() });
                 assert_eq!(Vec::from_iter(counter.by_prefix.values().copied()), [kim.and(lee), kim]);
             }
@@ -289,7 +347,7 @@ mod tests {
             expired.with(PART, |counter| {
                 let (page, end) = (unread([(5_000, 1), (9_000, 2)], counter), counter.spans[1].end.clone());
                 counter.add(page, &end);
-                counter.end();
+                counter.end(PART);
             });
             [meanwhile, expired.of(PART, b"")].map(|usage| usage.map(|it| it.bytes))
         };

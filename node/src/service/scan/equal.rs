@@ -120,7 +120,7 @@ impl OwnFirst {
         if let ScanInput::Held(_, Ok(page)) = input {
             partitions.retain(|partition| page.refused.iter().all(|(refused, _)| refused != partition));
             node.storage.let_writes_end();
-            let census = node.storage.census(bucket, &partitions, durable);
+            let census = node.storage.census(bucket, &partitions, durable, 0);
             let hashes = partitions.into_iter().zip(census).filter_map(|(it, census)| Some((it, census.hash?)));
             self.own = Some(Arc::new(OwnPage { page: page.clone(), hashes: hashes.collect() }));
         }
@@ -164,7 +164,7 @@ pub(in crate::service) async fn answer(node: &Node<impl Env>, asked: RangeUnless
     let RangeUnless { request, end, bytes_max, hashes } = asked;
     let mut request = request.with(end, bytes_max);
     let (partitions, theirs): (Vec<_>, Vec<_>) = hashes.into_iter().unzip();
-    let ours = super::census(node, &request, &partitions)?;
+    let ours = super::census(node, &request, &partitions, 0)?;
     let is_equal = |at: &usize| ours[*at].hash == Some(theirs[*at]);
     let mut equal = Vec::from_iter((0..partitions.len()).filter(is_equal).map(|at| partitions[at]));
     equal.sort_unstable();

@@ -49,5 +49,11 @@ features! {
             fill unevenly.",
         /// Whether a node that is cut off stops trusting its list of users, and stores the age of that list.
         expires_user_lists else "Lists of users never expire.",
+        /// Whether the large values of a key with Paxos state are stored apart from its record.
+        has_value_rows,
+        /// Whether a collection moves into [pages](crate::pages) from 32 entries or 4 KiB on.
+        pages_early,
+        /// Whether a replica whose promise a proposer has not used refuses a state that lacks an eventual write.
+        checks_late_acceptors,
     }
 }

@@ -112,17 +112,26 @@ impl Proposer {
             rejected: BTreeSet::new(),
             steps,
         };
-        self.accept(now, accepting, out);
+        self.accept(now, accepting, &promises, out);
     }
 
     /// Returns the present second phase's request for a replica. The own acceptor gets none while that is an offer.
-    pub(super) fn second_phase_request(&self, accepting: &Accepting, to: NodeId) -> Option<PaxosRequest> {
+    pub(super) fn second_phase_request(
+        &self,
+        accepting: &Accepting,
+        to: NodeId,
+        is_used: bool,
+    ) -> Option<PaxosRequest> {
         let (proposal, next) = (accepting.proposal.clone(), accepting.next);
         let awaits_peer = !self.plan.options.has(Defect::OfferAcceptedAtOnce);
         match accepting.offer.clone() {
             Some(basis) if to != self.plan.me => Some(PaxosRequest::Offer { proposal, next, basis }),
             Some(_) if awaits_peer => None,
-            _ => Some(PaxosRequest::Accept { proposal, next, clean: accepting.sticky }),
+            _ => Some(PaxosRequest::Accept {
+                proposal,
+                next,
+                clean: !is_used && (accepting.sticky || !self.is_lin_only()),
+            }),
         }
     }
 
@@ -131,7 +140,7 @@ impl Proposer {
         if let Phase::Accepting(accepting) = &mut self.phase
             && accepting.offer.take().is_some()
         {
-            self.ask_to_accept([self.plan.me], out);
+            self.ask_to_accept([self.plan.me], |_| true, out);
         }
     }
 }

@@ -163,7 +163,7 @@ impl Proposer {
             rejected: BTreeSet::new(),
             steps,
         };
-        self.accept(now, accepting, out);
+        self.accept(now, accepting, &promises, out);
     }
 
     /// Whether the round has only the first attempt of an operation that has failed. That failure needs no record.

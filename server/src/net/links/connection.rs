@@ -228,7 +228,7 @@ pub(crate) async fn ask(
             | TaskRequest::RangeShare(..)
             | TaskRequest::ReadWithin(_)
             | TaskRequest::Quiet(_)
-            | TaskRequest::Confirm(_)
+            | TaskRequest::ReadMany(..)
             | TaskRequest::Propose(_)
             | TaskRequest::Finished(_)
             | TaskRequest::Runs(_)

@@ -29,7 +29,7 @@ pub(super) fn divide(batch: &Batch, threads: usize) -> Option<Vec<Vec<&Entry>>> 
     let mut shares = (count >= SHARES_MIN && !batch.is_repeated).then(|| vec![Vec::new(); count])?;
     for entry in &batch.writes {
         match &entry.1.change {
-            Change::Record { key, pages, .. } if pages.is_empty() => {
+            change @ Change::Record { key, .. } if !change.has_rows() => {
                 shares[key.partition().0 as usize % count].push(entry)
             }
             _ => return None,

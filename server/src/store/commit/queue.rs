@@ -34,6 +34,7 @@ use crate::store::error::StoreError;
 use crate::store::options::StoreOptions;
 use crate::store::records::names::Swept;
 use crate::store::records::pages::PageChange;
+use crate::store::records::values::Values;
 use crate::store::repair::index::Pass;
 use crate::store::repair::{copy, rewrite, tombstones};
 use crate::store::{StoredPart, engine};
@@ -142,6 +143,8 @@ pub(crate) enum Change {
     Record {
         key: StorageKey,
         value: Option<Vec<u8>>,
+        /// The record's large values. `None` if neither it nor the record before it has any.
+        values: Option<Values>,
         difference: Option<Difference>,
         entries: Vec<u8>,
         history: History,
@@ -204,6 +207,11 @@ impl Change {
         (!pages.is_empty()).then_some((key, pages))
     }
 
+    /// Whether the change may add a row to the table of pages, or delete one.
+    pub(crate) fn has_rows(&self) -> bool {
+        self.pages().is_some() || matches!(self, Self::Record { values: Some(_), .. })
+    }
+
     /// Returns the change's key and value in the table `meta`, if the change is to node metadata.
     pub(crate) fn own(&self) -> Option<(Vec<u8>, &Bytes)> {
         match self {
@@ -241,8 +249,10 @@ impl Change {
             Self::Log { write, .. } | Self::Traces(write) => write.put.as_ref().map_or(0, |(_, value)| value.len()),
             Self::Tree(entry) => entry.len(),
             Self::Checkpoint(_) | Self::FillIndex(_) | Self::SweepNames(_) | Self::ClearIndex => 0,
-            Self::Record { key, value, pages, .. } => {
-                key.as_bytes().len() + value.as_ref().map_or(0, Vec::len) + pages.size_bytes(key)
+            Self::Record { key, value, values, pages, .. } => {
+                let rows = value.iter().chain(values.iter().flat_map(Values::values));
+                rows.map(|row| key.as_bytes().len() + row.len()).sum::<usize>().max(key.as_bytes().len())
+                    + pages.size_bytes(key)
             }
             Self::Pages { key, pages } => key.as_bytes().len() + pages.size_bytes(key),
             Self::Hint { value, .. }

@@ -39,13 +39,11 @@ use arc_swap::{ArcSwapOption, Guard};
 use bytes::Bytes;
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
-use quorate_protocol::KeyRecord;
 use quorate_protocol::membership::incarnation::Position;
 
 use super::{Engine, Own, manifest, preallocation, tables, wal};
 use crate::store::error::StoreError;
 use crate::store::options::StoreOptions;
-use crate::store::records::encoding;
 use crate::store::repair::damage::Damages;
 use crate::store::repair::hints::Hints;
 use crate::store::repair::{index, lost};
@@ -251,11 +249,6 @@ impl Database {
             Some(file) => Err(StoreError::LostTable { file }),
             None => Ok(engine),
         }
-    }
-
-    /// Decodes the record of `key`. Notes a failure as damage.
-    pub(crate) fn decode(&self, key: &[u8], bytes: &[u8]) -> Result<KeyRecord, StoreError> {
-        Ok(encoding::decode(bytes).inspect_err(|error| self.damages.note_record(key, error))?)
     }
 
     /// Converts a failed read from `engine` into a store error, and records a damaged table file.

@@ -3,14 +3,18 @@
 //! ```text
 //! | 1 | own dots, eventual view                                    |   a key without Paxos state
 //! | 3 | own dots, Paxos state, eventual view or that it is missing |   any other
+//! | 4 | ...                                                        |   format 3 without its large values
 //! ```
 //!
 //! The fields are in postcard. Format 3 leaves the eventual view out when it is what the accepted state holds: of a key
-//! that is at rest every value is stored once.
+//! that is at rest every value is stored once. [`super::values`] makes and reads format 4.
 //!
 //! **Promise.** The same record always gives the same bytes, so two records are equal exactly if their bytes are. Bytes
 //! that were written once can be read for ever: a new layout gets a new format number beside the old one.
 
+use std::convert::Infallible;
+
+use postcard::ser_flavors::Flavor;
 use quorate_protocol::paxos::PaxosRecord;
 use quorate_protocol::replica::record::OwnDots;
 use quorate_protocol::{KeyRecord, Siblings};
@@ -23,6 +27,9 @@ const EVENTUAL: u8 = 1;
 /// The format of records with Paxos state.
 const PAXOS: u8 = 3;
 
+/// The format of records whose large values lie in rows of their own. Since data format 16.
+pub(super) const WITH_ROWS: u8 = 4;
+
 /// The buffer capacity for a small value with its version, so that encoding such a record allocates once.
 const TYPICAL_BYTES: usize = 320;
 
@@ -33,7 +40,7 @@ pub enum RecordError {
     #[error("the record is empty")]
     Empty,
     /// A later version of the software wrote the record, or its first byte is damaged.
-    #[error("the record has format {found}, this version reads formats {EVENTUAL} and {PAXOS}")]
+    #[error("the record has format {found}, this version reads formats {EVENTUAL}, {PAXOS} and {WITH_ROWS}")]
     UnknownFormat {
         /// The first byte.
         found: u8,
@@ -45,6 +52,9 @@ pub enum RecordError {
         #[source]
         source: quorate_protocol::encoding::DecodeError,
     },
+    /// The record names a value that is not stored.
+    #[error("a large value of the record is missing")]
+    MissingValue,
     /// The body decodes and bytes are left.
     #[error("the record has {count} bytes too many")]
     Trailing {
@@ -75,6 +85,13 @@ struct WithPaxos<'a> {
     eventual: Option<&'a Siblings>,
 }
 
+impl<'a> WithPaxos<'a> {
+    fn of(KeyRecord { own, eventual, paxos }: &'a KeyRecord) -> Self {
+        let is_same = paxos.accepted.as_ref().is_some_and(|accepted| accepted.state.siblings == *eventual);
+        Self { own, paxos, eventual: (!is_same).then_some(eventual) }
+    }
+}
+
 #[derive(Deserialize)]
 struct StoredWithPaxos {
     own: Option<OwnDots>,
@@ -93,10 +110,18 @@ pub(crate) fn encode(record: &KeyRecord) -> Vec<u8> {
         codec::encode(&Eventual { own, eventual }, bytes)
     } else {
         bytes.push(PAXOS);
-        let is_same = paxos.accepted.as_ref().is_some_and(|accepted| accepted.state.siblings == *eventual);
-        codec::encode(&WithPaxos { own, paxos, eventual: (!is_same).then_some(eventual) }, bytes)
+        codec::encode(&WithPaxos::of(record), bytes)
     };
     encoded.expect("a record holds no sequence of unknown length")
+}
+
+/// Gives the bytes of a record with Paxos state to `output`.
+pub(super) fn encode_with_paxos<F>(record: &KeyRecord, output: F) -> F::Output
+where
+    F: Flavor<PushError = Infallible, FinalizeError = Infallible>,
+{
+    postcard::serialize_with_flavor(&(PAXOS, WithPaxos::of(record)), output)
+        .expect("a record holds no sequence of unknown length")
 }
 
 /// The record that [`encode`] made `bytes` from.

@@ -15,7 +15,7 @@ use quorate_protocol::KeyRecord;
 use quorate_protocol::replica::key::StorageKey;
 use tokio::sync::{Semaphore, oneshot};
 
-use super::encoding;
+use super::values;
 use crate::clock::micros;
 use crate::store::Store;
 
@@ -142,8 +142,7 @@ impl Store {
     fn read_small(&self, key: &StorageKey) -> Fetched {
         let database = self.shared.database.open_part(key.part()).or(Err(NotCached))?;
         let Some(bytes) = database.record(key.as_bytes()).or(Err(NotCached))? else { return Ok(None) };
-        let record = (bytes.len() <= RECORD_BYTES_MAX).then(|| encoding::decode(&bytes).ok()).flatten();
-        Ok(Some((record.ok_or(NotCached)?, bytes.len())))
+        values::decode_small(&database, key.as_bytes(), &bytes, RECORD_BYTES_MAX).ok_or(NotCached).map(Some)
     }
 }
 

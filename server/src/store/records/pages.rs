@@ -5,10 +5,12 @@
 //! | partition | bucket | 1 | key length, u32 BE | key | page id |  ->  the page
 //! ```
 //!
+//! The table also has the rows of [large values](super::values).
+//!
 //! A part has the same range here as among the records. So wipes, compactions and damage repair treat both alike.
 //!
 //! **Rules.**
-//! - *Upon the first page*: create the table. Until the cluster is finalised there is none.
+//! - *Upon the first page*: create the table.
 //! - *Upon several changes of a page in one batch*: write the last, or none if it came and went with a record. Most
 //!   pages of a hot key never reach the log. Should the disk have such a page as garbage, the scrub finds it.
 //! - *Upon a read under a lock*: read in place while reads are fast, else only from the block cache ([`ReadDelay`]).
@@ -95,12 +97,12 @@ fn above(row: &[u8]) -> Vec<u8> {
     [row, &[0]].concat()
 }
 
-/// The key that a row belongs to, and whether the row is its mark.
-fn owner(row: &[u8]) -> Option<(StorageKey, bool)> {
+/// The key that a row belongs to, and the row's kind.
+fn owner(row: &[u8]) -> Option<(StorageKey, u8)> {
     let (&[p0, p1, b0, b1, b2, b3, kind], rest) = row.split_first_chunk()?;
     let key = if kind == MARK { rest } else { rest.get(size_of::<u32>()..rest.len().checked_sub(PageId::BYTES)?)? };
     let (partition, bucket) = (u16::from_be_bytes([p0, p1]), u32::from_be_bytes([b0, b1, b2, b3]));
-    Some((StorageKey::new(PartitionId(partition), BucketId(bucket), key), kind == MARK))
+    Some((StorageKey::new(PartitionId(partition), BucketId(bucket), key), kind))
 }
 
 fn part_end((bucket, partition): StoredPart) -> Vec<u8> {
@@ -234,13 +236,13 @@ pub(crate) fn keys(
     after: Option<&StorageKey>,
     count_max: usize,
 ) -> Result<Vec<StorageKey>, StoreError> {
-    let (engine, mut keys) = (database.open()?, Vec::new());
+    let (engine, wanted, mut keys) = (database.open()?, if marked { MARK } else { PAGE }, Vec::new());
     let Some(table) = engine.pages() else { return Ok(keys) };
     let behind = |key: &StorageKey, is_mark| if is_mark { above(&mark_row(key)) } else { Rows::of(key).end() };
     let mut walk = engine.entries_between(&table, &after.map_or(Vec::new(), |key| behind(key, marked)), None);
-    while let Some((key, is_mark)) = walk.key().and_then(owner).filter(|_| keys.len() < count_max) {
-        walk.seek(if marked && !is_mark { part_end(key.part()) } else { behind(&key, is_mark) });
-        keys.extend((is_mark == marked).then_some(key));
+    while let Some((key, kind)) = walk.key().and_then(owner).filter(|_| keys.len() < count_max) {
+        walk.seek(if kind > wanted { part_end(key.part()) } else { behind(&key, kind == MARK) });
+        keys.extend((kind == wanted).then_some(key));
     }
     walk.status().map_err(|error| database.failed(&engine, error))?;
     Ok(keys)

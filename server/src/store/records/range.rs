@@ -20,6 +20,7 @@ use quorate_ring::PartitionId;
 use rocksdb::DBRawIterator;
 
 use super::names::Names;
+use super::values::Reading;
 use crate::store::Shared;
 use crate::store::engine::database::Database;
 use crate::store::error::StoreError;
@@ -100,7 +101,9 @@ fn whole_range(
     if request.range.is_empty() {
         return Ok(HeldPage::default());
     }
-    if let Some(page) = by_names(shared, partitions, request, now_ms) {
+    // A few partitions have few of the names, and their merge takes few seeks.
+    let is_few = partitions.len() <= NAMES_FOR_EACH_PARTITION && request.keys_max as usize > partitions.len();
+    if !is_few && let Some(page) = by_names(shared, partitions, request, now_ms) {
         return Ok(page);
     }
     let mut page = HeldPage::default();
@@ -144,9 +147,12 @@ pub(crate) fn by_names(
     for _lookup in 0..=partitions.len() {
         let Some(key) = keys.pop_front() else { return Some(page) };
         let stored = engine.record(key.as_bytes()).map_err(|error| database.failed(&engine, error)).ok()?;
-        let record = stored.map(|value| database.decode(key.as_bytes(), &value)).transpose().ok()?;
+        let record = stored
+            .map(|value| database.decode((&engine, Reading::ForRequest), key.as_bytes(), &value))
+            .transpose()
+            .ok()?;
         let name = Bytes::copy_from_slice(key.key());
-        let held = record.map(|record| HeldKey::new(key.partition(), name, record, request.wanted, now_ms));
+        let held = record.map(|(record, _)| HeldKey::new(key.partition(), name, record, request.wanted, now_ms));
         if keys.is_empty() {
             keys.extend(next()?);
         }
@@ -197,7 +203,8 @@ fn first_of(
         });
         // After a new seek the record may be gone.
         if let Some((stored, value)) = walk.item().filter(|(stored, _)| stored[PREFIX_BYTES..] == key) {
-            let held = HeldKey::new(partition, key, database.decode(stored, value)?, request.wanted, now_ms);
+            let (record, _) = database.decode((&engine, Reading::ForRequest), stored, value)?;
+            let held = HeldKey::new(partition, key, record, request.wanted, now_ms);
             goes_on = page.push(held, &mut fill, request.limit());
             if order == Order::Ascending { walk.next() } else { walk.prev() }
         }

@@ -6,6 +6,7 @@
 use quorate_protocol::KeyRecord;
 use quorate_protocol::replica::key::{PREFIX_BYTES, after_prefix, prefix};
 
+use super::values::Reading;
 use crate::store::engine::database::Database;
 use crate::store::error::StoreError;
 use crate::store::{Page, Walk};
@@ -47,7 +48,8 @@ pub(crate) fn page<T>(
         }
         let key = &stored[PREFIX_BYTES..];
         if wanted.wants(key)
-            && let Some((entry, entry_bytes)) = pick(key, database.decode(stored, value)?)
+            && let (record, 1..) = database.decode((&engine, Reading::InWalk), stored, value)?
+            && let Some((entry, entry_bytes)) = pick(key, record)
         {
             page.entries.push(entry);
             bytes += entry_bytes;

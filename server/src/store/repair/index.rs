@@ -38,6 +38,7 @@ use crate::store::engine::database::{Database, NotOpened};
 use crate::store::engine::{Engine, Table, bounded};
 use crate::store::options::StoreOptions;
 use crate::store::records::names;
+use crate::store::records::values::Reading;
 use crate::store::{Durability, Shared, StoreError};
 
 const JOURNAL: &[u8] = b"j";
@@ -166,10 +167,11 @@ fn add_page(
     let from = cursor(database, engine, pass)?;
     let (mut walk, mut bytes) = (engine.sharing_blocks(&engine.records(), &from, None, Order::Ascending), 0);
     while let Some((stored, value)) = walk.item().filter(|_| bytes < PAGE_BYTES) {
-        let summary = Summary::of(&stored[PREFIX_BYTES..], &database.decode(stored, value)?);
+        let (record, size) = database.decode((engine, Reading::InWalk), stored, value)?;
+        let summary = Summary::of(&stored[PREFIX_BYTES..], &record);
         let add = if pass == Pass::Repair { add_key } else { names::change };
         add(table, stored, [Summary::default(), summary], changes);
-        bytes += stored.len() + value.len();
+        bytes += stored.len() + size;
         walk.next();
     }
     walk.status().map_err(|error| database.failed(engine, error))?;

@@ -17,6 +17,7 @@ use super::index;
 use crate::store::commit::queue::Change;
 use crate::store::engine::{Engine, SCRUB_KEY, USERS_AGE_KEY, bounded};
 use crate::store::error::StoreError;
+use crate::store::records::values::Reading;
 use crate::store::{Durability, Shared, Store};
 
 /// Work after which a count rests, and the most that counts as work: the process may have stood still.
@@ -39,7 +40,8 @@ impl Store {
         let counted = database.open_part(part).map(drop).and_then(|()| {
             let records = snapshot.raw_iterator_opt(bounded(after_prefix(&first)));
             self.read_all(&engine, (records, &first), rest, |stored, value| {
-                let (key, record) = (&stored[PREFIX_BYTES..], database.decode(stored, value)?);
+                let (record, _) = database.decode((&engine, Reading::In(&snapshot)), stored, value)?;
+                let key = &stored[PREFIX_BYTES..];
                 count.add(key, &record);
                 let summaries = [Summary::default(), Summary::of(key, &record)];
                 changes(stored, summaries, |key, value| missing += hash(key, value.unwrap_or_default()));

@@ -14,6 +14,7 @@ use rocksdb::WriteBatch;
 
 use crate::store::commit::queue::{Change, Durability};
 use crate::store::engine::database::Database;
+use crate::store::records::values::Reading;
 use crate::store::{Store, StoreError, StoredPart};
 
 /// Bytes after which a page ends. Other writes wait while it is read.
@@ -46,10 +47,8 @@ impl Page {
         let (mut walk, mut records, mut bytes) =
             (engine.entries_between(&table, &self.from, Some(end.clone())), Vec::new(), 0);
         while let Some((key, value)) = walk.item().filter(|_| bytes < PAGE_BYTES) {
-            if !self.is_of_collections {
-                database.decode(key, value)?;
-            }
-            bytes += key.len() + value.len();
+            let checked = || database.decode((&engine, Reading::InWalk), key, value).map(|(_, size)| size);
+            bytes += key.len() + if self.is_of_collections { value.len() } else { checked()? };
             records.push((key.to_vec(), value.to_vec()));
             walk.next();
         }

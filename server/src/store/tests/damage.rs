@@ -497,6 +497,7 @@ fn bytes_that_are_no_record_are_named_and_go_when_their_part_begins_anew() {
         pages: Default::default(),
         key: key.clone(),
         value: Some(vec![9]),
+        values: None,
         difference: None,
         entries: Vec::new(),
     };

@@ -18,6 +18,7 @@ mod scan;
 mod space;
 mod tables;
 mod twin;
+mod values;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,0 +1,89 @@
+//! `MGET` reads many keys by claims: without a write, from any node, and as of one moment.
+
+use std::cell::Cell;
+
+use futures::future::{join, join_all};
+use quorate_client::{Client, Level};
+use quorate_gateway::import::Value;
+
+use super::connection::{Connection, Outcome, pause};
+use super::pipelines::{FIVE, simulate};
+use super::{Tally, seeds};
+use crate::cluster::{N1, NODES, Shape};
+
+const KEYS: u64 = 100;
+
+/// Reads keys whose values are numbers. A missing key counts as 0.
+async fn mget(redis: &mut Connection, keys: &str) -> Vec<u64> {
+    let Outcome::Answered(Value::List(values)) = redis.ask(&format!("MGET {keys}")).await else { panic!("no list") };
+    let number = |value| match value {
+        Value::Bytes(text) => String::from_utf8_lossy(&text).parse().expect("a number"),
+        _ => 0,
+    };
+    values.into_iter().map(number).collect()
+}
+
+/// Puts the keys, each with its number, and returns their names.
+async fn load(client: &Client, level: Level) -> String {
+    for key in 0..KEYS {
+        client.put(format!("k{key}"), key.to_string()).at_level(level).await.expect("all are up");
+    }
+    // waits for: the write-back of what the replicas have learnt
+    pause(7_000).await;
+    Vec::from_iter((0..KEYS).map(|key| format!("k{key}"))).join(" ")
+}
+
+#[test]
+fn keys_that_were_loaded_below_linearizable_are_read_without_a_write() {
+    simulate(1, Shape::WITH_GATEWAYS, async |cluster| {
+        let keys = load(&cluster.client().await, Level::All).await;
+        let (mut redis, before) =
+            (Connection::open(N1, &Tally::default()).await, cluster.total("quorate_commits_total").await);
+        assert_eq!(mget(&mut redis, &keys).await, Vec::from_iter(0..KEYS));
+        assert!(cluster.total("quorate_commits_total").await - before < KEYS / 10);
+    });
+}
+
+/// On more nodes than copies, `MGET` once ran a transaction that read each key twice, by itself.
+#[test]
+fn a_node_reads_keys_of_which_it_is_no_replica_once() {
+    simulate(1, FIVE, async |cluster| {
+        let keys = load(&cluster.client().await, Level::Linearizable).await;
+        let mut redis = Connection::open(N1, &Tally::default()).await;
+        let before = cluster.total("quorate_requests_total").await;
+        assert_eq!(mget(&mut redis, &keys).await, Vec::from_iter(0..KEYS));
+        assert_eq!(cluster.total("quorate_requests_total").await - before, KEYS, "one read of each key");
+    });
+}
+
+/// One client counts up in `a` and then in `b`, at both levels in turn.
+#[test]
+fn many_keys_are_read_as_of_one_moment_beside_eventual_and_linearizable_writes() {
+    const WRITES: u64 = 60;
+    for seed in seeds() {
+        simulate(seed, if seed % 2 == 0 { Shape::WITH_GATEWAYS } else { FIVE }, async move |cluster| {
+            let (client, newest) = (cluster.client().await, Cell::new(0));
+            let write = async {
+                for number in 1..=WRITES {
+                    let level = if (number + seed) % 4 == 0 { Level::Linearizable } else { Level::Quorum };
+                    for key in ["a", "b"] {
+                        client.put(key, number.to_string()).at_level(level).await.expect("all are up");
+                    }
+                    newest.set(newest.get().max(number));
+                    pause(number * seed % 23).await;
+                }
+            };
+            let read = async |node| {
+                let mut redis = Connection::open(node, &Tally::default()).await;
+                while newest.get() < WRITES {
+                    let (seen, found) = (newest.get(), mget(&mut redis, "b a").await);
+                    let [b, a] = found[..] else { panic!("two keys") };
+                    assert!(seen <= b && (b..=b + 1).contains(&a), "seed {seed}: a is {a} and b is {b}, after {seen}");
+                    newest.set(newest.get().max(b));
+                    pause(40).await;
+                }
+            };
+            join(write, join_all(NODES.map(read))).await;
+        });
+    }
+}
