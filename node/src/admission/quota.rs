@@ -96,13 +96,20 @@ pub async fn count(node: &Node<impl Env>) -> BTreeMap<Payer, Usage> {
     sums(wanted, &held)
 }
 
-/// Estimates the number of keys in a bucket from the counts of its replicas. None unless each partition was counted by
-/// some replica.
+/// Estimates the number of keys in a bucket. A partition has the median of its replicas' counts, so one of three may
+/// lag. None unless each partition was counted by some replica.
 pub async fn estimate_keys(node: &Node<impl Env>, name: BucketName) -> Option<u64> {
     let keys = (node.layout().keyspace(name.id())?, Bytes::new());
-    let parts = gather(node, &[(Payer::Bucket(name), keys.clone())].into()).await.remove(&keys)?;
-    let is_whole = parts.len() == usize::from(node.layout().partitions().count());
-    is_whole.then(|| parts.values().map(|usage| usage.keys).sum())
+    let mut counts = BTreeMap::<PartitionId, Vec<u64>>::new();
+    for (partition, usage) in reports(node, vec![keys.0]).await.filter_map(|mut held| held.remove(&keys)).flatten() {
+        counts.entry(partition).or_default().push(usage.keys);
+    }
+    let is_whole = counts.len() == usize::from(node.layout().partitions().count());
+    let median = |mut counts: Vec<u64>| {
+        counts.sort_unstable();
+        counts[counts.len() / 2]
+    };
+    is_whole.then(|| counts.into_values().map(median).sum())
 }
 
 /// The payers with a size quota, and the prefixes that count for each.
@@ -129,15 +136,19 @@ fn sums(wanted: BTreeSet<(Payer, Keys)>, held: &Held) -> BTreeMap<Payer, Usage> 
     sums
 }
 
-async fn gather(node: &Node<impl Env>, wanted: &BTreeSet<(Payer, Keys)>) -> Held {
-    let whole = wanted.iter().filter(|(_, (_, prefix))| prefix.is_empty()).map(|(_, (bucket, _))| *bucket);
-    let buckets = Vec::from_iter(whole.collect::<BTreeSet<_>>());
+/// What this node holds, and each peer that answers.
+async fn reports(node: &Node<impl Env>, buckets: Vec<BucketId>) -> impl Iterator<Item = Held> {
     let ask = |peer| node.env.ask(peer, TaskRequest::Usage(buckets.clone()), EVERY);
     let answers = join_all(node.peer_ids().into_iter().filter(|peer| node.is_up(*peer)).map(ask)).await;
     let reported =
         answers.into_iter().filter_map(|answer| if let Ok(TaskResponse::Usage(it)) = answer { Some(it) } else { None });
-    let mut all = held(node, &buckets);
-    for (keys, parts) in reported.flatten() {
+    reported.chain([held(node, &buckets)])
+}
+
+async fn gather(node: &Node<impl Env>, wanted: &BTreeSet<(Payer, Keys)>) -> Held {
+    let whole = wanted.iter().filter(|(_, (_, prefix))| prefix.is_empty()).map(|(_, (bucket, _))| *bucket);
+    let mut all = Held::new();
+    for (keys, parts) in reports(node, Vec::from_iter(whole.collect::<BTreeSet<_>>())).await.flatten() {
         let known = all.entry(keys).or_default();
         for (partition, usage) in parts {
             let most = known.entry(partition).or_default();

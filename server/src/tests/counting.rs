@@ -8,7 +8,7 @@ use quorate_node::service;
 use quorate_protocol::KeyRecord;
 use quorate_protocol::api::range::Range;
 use quorate_protocol::version::hlc::Hlc;
-use quorate_protocol::{Actor, Context, Dot, KeyEpoch, Siblings, Version};
+use quorate_protocol::{Actor, BucketName, Context, Dot, KeyEpoch, Siblings, Version};
 use quorate_rpc::kv::{CountReply, ScanRequest};
 
 use super::*;
@@ -122,7 +122,7 @@ async fn estimated(node: &TestNode) -> (u64, usize) {
     (estimate.keys, estimate.left.len())
 }
 
-/// `DBSIZE` once took the fullest replica of each partition.
+/// `DBSIZE` and `INFO` once took the fullest replica of each partition.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_estimate_does_not_count_keys_that_only_a_lagging_replica_has() {
     let mut cluster = TestCluster::of(3, &["coordination.hedge_after=1s"]).await;
@@ -136,6 +136,8 @@ async fn an_estimate_does_not_count_keys_that_only_a_lagging_replica_has() {
     nodes[0].until_up(N2).await;
     nodes[0].until_up(N3).await;
     assert_eq!(estimated(&nodes[0]).await, (1, 0));
+    let of_info = quorate_node::admission::quota::estimate_keys(&nodes[0].server.node, BucketName::default_bucket());
+    assert_eq!(of_info.await, Some(1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
