@@ -43,7 +43,8 @@ fn a_full_disk_refuses_writes_serves_reads_and_keeps_what_was_acknowledged() {
     let open = |init| super::open_when_released(&directory, init);
     let (store, _) = open(Init::Fresh).expect("there is space");
     let ballast = disk.mount.path().join("ballast");
-    fs::write(&ballast, vec![0; 8 << 20]).expect("there is space");
+    // A start without a reserve preallocates 4.4 MiB for the log and 4 MiB for the manifest.
+    fs::write(&ballast, vec![0; 10 << 20]).expect("there is space");
     let acknowledged =
         (0..1_000).take_while(|index| put_large(&store, &format!("k{index}"), 100 << 10).is_ok()).count();
     assert!((1..1_000).contains(&acknowledged), "{acknowledged} writes fit");
