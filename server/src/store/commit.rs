@@ -358,10 +358,11 @@ fn note_waits(durations: &Histogram, batch: &Batch) {
 
 fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
     match &write.change {
-        Change::Record { key, value, difference, .. } => {
+        Change::Record { key, value, freed_bytes, .. } => {
             shared.storage.synced(key, seq);
-            let purged = if value.is_none() { garbage::RECORD_BYTES } else { 0 };
-            shared.garbage.note(key.part(), purged + difference.map_or(0, |it| it.freed_bytes()));
+            let bytes = freed_bytes + if value.is_none() { garbage::RECORD_BYTES } else { 0 };
+            shared.reserve.note_garbage(bytes);
+            shared.garbage.note(key.part(), bytes);
         }
         Change::HintGone { target, seq } => {
             let bytes = shared.hints.forget(*target, *seq);

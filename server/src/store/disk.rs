@@ -23,7 +23,7 @@ use quorate_protocol::{KeyRecord, ProtocolVersion};
 use quorate_ring::NodeId;
 use serde::Serialize;
 
-use super::commit::garbage::RECORD_BYTES;
+use super::commit::garbage::{RECORD_BYTES, freed_bytes};
 use super::commit::queue::Change;
 use super::engine::{ABSENCES_KEY, SCRUB_KEY, USERS_AGE_KEY};
 use super::records::values::{self, Reading, Values};
@@ -312,8 +312,8 @@ impl Tables for &Shared {
             ((!record.is_empty()).then(|| encoding::encode(record)), may_have_rows(before).then(Values::new))
         };
         let bytes = value.iter().chain(values.iter().flat_map(Values::values)).map(Vec::len).sum();
-        let change =
-            Change::Record { key: key.clone(), value, values, difference, entries, history, pages: pages.into() };
+        let (key, freed_bytes, pages) = (key.clone(), freed_bytes([before, record]), pages.into());
+        let change = Change::Record { key, value, values, freed_bytes, difference, entries, history, pages };
         let (seq, _commit) = self.queue.push(change, Durability::Buffered)?;
         Ok((seq, bytes))
     }

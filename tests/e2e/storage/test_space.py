@@ -34,3 +34,13 @@ def test_the_space_of_removed_values_comes_back(tmp_path, how):
             shop.join(2)
             shop.do("node drain n1 --yes")
         eventually(lambda: table_bytes(shop) < KEYS * VALUE_BYTES / 8)
+
+
+def test_the_space_comes_back_after_linearizable_deletes_whose_records_keep_the_values_for_a_while(tmp_path):
+    keys, value_bytes = 24, 1_000_000
+    with Shop(tmp_path, size=1, options="--set store.write_buffer=4MiB") as shop:
+        paths = [f"/v1/kv/default/{key}?level=linearizable" for key in range(keys)]
+        assert all(shop.http("PUT", path, data=os.urandom(value_bytes)).ok for path in paths)
+        eventually(lambda: table_bytes(shop) > keys * value_bytes / 2)
+        assert all(shop.http("DELETE", path).ok for path in paths)
+        eventually(lambda: table_bytes(shop) < keys * value_bytes / 8)

@@ -18,8 +18,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_anti_entropy::index;
+use quorate_protocol::KeyRecord;
 use quorate_protocol::replica::key::{StoredPart, after_prefix, prefix};
 
 use crate::store::engine::{Engine, Table};
@@ -83,6 +85,19 @@ impl Garbage {
     }
 }
 
+/// By how many bytes a write shrinks a record's values, and the results that it keeps for retries.
+///
+/// The Merkle tree's count would not do: it falls when a linearizable delete is accepted, but the record keeps the old
+/// value until it is written back, seconds later.
+pub(crate) fn freed_bytes(records: [&KeyRecord; 2]) -> u64 {
+    let [before, after] = records.map(|KeyRecord { eventual, paxos, .. }| {
+        let values = eventual.live().filter_map(|(_, version)| version.value());
+        let results = paxos.accepted.iter().flat_map(|accepted| accepted.state.once.results());
+        values.chain(results).map(Bytes::len).fold(eventual.collection_bytes(), usize::saturating_add)
+    });
+    before.saturating_sub(after) as u64
+}
+
 /// A part with much garbage.
 #[derive(Clone, Copy, Debug)]
 struct Due {
@@ -138,7 +153,7 @@ fn plan(Shared { garbage, storage, database, .. }: &Shared) -> Result<Vec<Vec<Du
     let engine = database.open()?;
     // This frees the logs too.
     engine.flush()?;
-    let size = |range: &[Due]| tables(&engine).map(|table| engine.bytes_between(&table, &keys(range))).sum::<u64>();
+    let size = |range: &[Due]| tables(&engine).map(|table| stored_bytes(&engine, &table, range)).sum::<u64>();
     let (due, empty): (Vec<_>, Vec<_>) = due.into_iter().partition(|it| size(&[*it]) > 0);
     forget(garbage, &empty);
     let all_bytes = tables(&engine).map(|table| engine.table_bytes(&table)).sum();
@@ -148,6 +163,19 @@ fn plan(Shared { garbage, storage, database, .. }: &Shared) -> Result<Vec<Vec<Du
 /// The tables in which a part is one range.
 fn tables(engine: &Engine) -> impl Iterator<Item = Table<'_>> {
     [engine.records()].into_iter().chain(engine.pages())
+}
+
+/// The bytes of a table's files from the first to the last of some parts.
+///
+/// RocksDB counts a block at its key in the file's index. For the last block of a part, that key is mostly a shorter
+/// one behind the part: a prefix of the part's keys, with one added to its last byte. With large values that block may
+/// be all of the part. It may also be of a later bucket, so it counts for no more than the part's garbage.
+fn stored_bytes(engine: &Engine, table: &Table<'_>, range: &[Due]) -> u64 {
+    let Due { part: (bucket, partition), garbage_bytes, .. } = range[range.len() - 1];
+    let last = prefix(partition, bucket);
+    let index_keys = (1..=last.len()).filter_map(|length| after_prefix(&last[..length]));
+    let behind = index_keys.map(|key| engine.bytes_between(table, &(key.clone()..[&key[..], &[0]].concat())));
+    engine.bytes_between(table, &keys(range)) + behind.sum::<u64>().min(garbage_bytes)
 }
 
 /// The ranges that are worth a compaction. `size` gives the bytes on disk from the first to the last of some parts.

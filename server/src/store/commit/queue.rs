@@ -145,6 +145,8 @@ pub(crate) enum Change {
         value: Option<Vec<u8>>,
         /// The record's large values. `None` if neither it nor the record before it has any.
         values: Option<Values>,
+        /// See [`super::garbage::freed_bytes`].
+        freed_bytes: u64,
         difference: Option<Difference>,
         entries: Vec<u8>,
         history: History,

@@ -103,19 +103,13 @@ impl Reserve {
         self.simulated.get().map_or(&self.is_reached, Arc::as_ref).load(Ordering::Relaxed)
     }
 
-    /// Checks that the reserve allows this change of a record. Counts the freed bytes as garbage.
+    /// Checks that the reserve allows this change of a record. Once the reserve is reached, any change leaves garbage.
     pub(crate) fn admit(&self, key: &StorageKey, before: &KeyRecord, after: &KeyRecord) -> Result<(), StoreError> {
-        let is_reached = self.is_reached();
-        if is_reached && refuses_change(key, before, after) {
-            return Err(StoreError::DiskFull);
-        }
-        let bytes = |record: &KeyRecord| match &record.eventual {
-            paged if paged.is_paged() => paged.bytes() + paged.collection_bytes(),
-            inline => inline.bytes(),
-        };
-        let freed = bytes(before).saturating_sub(bytes(after));
-        if freed > 0 || is_reached {
-            self.note_garbage(freed.max(1) as u64);
+        if self.is_reached() {
+            if refuses_change(key, before, after) {
+                return Err(StoreError::DiskFull);
+            }
+            self.note_garbage(1);
         }
         Ok(())
     }

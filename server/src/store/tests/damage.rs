@@ -498,6 +498,7 @@ fn bytes_that_are_no_record_are_named_and_go_when_their_part_begins_anew() {
         key: key.clone(),
         value: Some(vec![9]),
         values: None,
+        freed_bytes: 0,
         difference: None,
         entries: Vec::new(),
     };

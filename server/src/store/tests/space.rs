@@ -73,3 +73,27 @@ fn whole_indexes_stay_in_the_block_cache_only_while_they_fit() {
     assert!(pinned_bytes(4 << 20) > RECORDS);
     assert!(pinned_bytes(1 << 10) < RECORDS / 2);
 }
+
+#[test]
+fn the_space_of_large_values_comes_back_though_each_is_alone_in_its_part() {
+    let (place, options) = (TestStore::new(), small());
+    let (store, _) = Store::open(place.path(), &expected(), Init::Fresh, &options).expect("empty");
+    let keys = (0..40).map(|number| StorageKey::new(PartitionId(number * 5), BucketId(0), b"a"));
+    let write_all = |bytes| {
+        for key in keys.clone() {
+            let (_, commit) = store.update(&key, Durability::Synced, |it| write_large(it, 0, bytes)).expect("open");
+            commit.wait().expect("the disk has space");
+        }
+    };
+    write_all(64 << 10);
+    store.compact().expect("the disk has space");
+    let bytes = || store.properties()[0].1;
+    assert!(bytes() > 2 << 20);
+    write_all(1);
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while bytes() > 256 << 10 {
+        assert!(Instant::now() < deadline, "{} bytes stay", bytes());
+        // waits for: the compaction of the replaced values
+        thread::sleep(Duration::from_millis(20));
+    }
+}

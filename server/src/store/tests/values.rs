@@ -7,6 +7,7 @@ use quorate_protocol::paxos::{Ballot, Change};
 use rocksdb::WriteBatch;
 
 use super::*;
+use crate::store::commit::garbage::freed_bytes;
 use crate::store::records::values::Reading;
 
 const BYTES: usize = 64 << 10;
@@ -21,20 +22,21 @@ fn put(seed: u64) -> Change {
     Change::Write(Body::Value(noise(seed, BYTES).into()))
 }
 
+fn accept(record: &mut KeyRecord, change: &Change) {
+    let ballot = Ballot { counter: record.paxos.promised.counter + 1, ..Ballot::ZERO };
+    let before = record.paxos.accepted.as_ref().map(|it| it.state.clone()).unwrap_or_default();
+    let (state, _) = before.apply(change, Authorship { ballot, hlc: Hlc(1), op: None }, &Pager::none());
+    (record.paxos.promised, record.paxos.accepted) = (ballot, Some(Arc::new(Accepted { ballot, state })));
+}
+
 /// Queues the two writes of a change: the accepted state, and then that it is chosen. Returns the last record.
 fn queue(store: &Store, change: &Change) -> (KeyRecord, Commit) {
-    let accept = |record: &mut KeyRecord| {
-        let ballot = Ballot { counter: record.paxos.promised.counter + 1, ..Ballot::ZERO };
-        let before = record.paxos.accepted.as_ref().map(|it| it.state.clone()).unwrap_or_default();
-        let (state, _) = before.apply(change, Authorship { ballot, hlc: Hlc(1), op: None }, &Pager::none());
-        (record.paxos.promised, record.paxos.accepted) = (ballot, Some(Arc::new(Accepted { ballot, state })));
-    };
     let learn = |record: &mut KeyRecord| {
         let chosen = record.paxos.accepted.clone().expect("it was accepted");
         record.paxos.learn(&chosen, &mut record.eventual).expect("one state");
         record.clone()
     };
-    if let ((), accepted) = store.update(&key("a"), Durability::Synced, accept).expect("open")
+    if let ((), accepted) = store.update(&key("a"), Durability::Synced, |record| accept(record, change)).expect("open")
         && store.committer.lock().is_some()
     {
         accepted.wait().expect("the disk has space");
@@ -94,6 +96,17 @@ fn the_log_gets_each_value_once_and_a_kill_leaves_only_the_last() {
     assert_eq!(listed.expect("readable"), [], "a value is no page");
     write(&store, &Change::Write(Body::Tombstone));
     assert!(rows(&store).is_empty());
+}
+
+#[test]
+fn a_deleted_value_is_garbage_when_its_row_goes_and_not_when_the_delete_is_accepted() {
+    let (place, delete) = (TestStore::new(), Change::Write(Body::Tombstone));
+    let store = finalised(&place);
+    let written = write(&store, &put(1));
+    let mut accepted = written.clone();
+    accept(&mut accepted, &delete);
+    let deleted = write(&store, &delete);
+    assert_eq!([[&written, &accepted], [&accepted, &deleted]].map(freed_bytes), [0, BYTES as u64]);
 }
 
 #[test]
