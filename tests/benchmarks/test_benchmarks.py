@@ -40,7 +40,11 @@ RUNS = {
     "many-nodes": Run("BINARY 3", r" idle with a size quota: # ms of CPU and # messages"),
     "move": Run("BINARY --records 2000 --operations 50", r"\w+ p99 during: median # ms"),
     "noisy-client": Run("BINARY 1", r"\s*# # #$"),
-    "peers": Run("BINARY --rounds 1 --keys 100 --only INCR --peers", r"INCR 64 # # # #"),
+    "peers": Run(
+        "BINARY --rounds 1 --keys 100 --only GET --interfaces --peers etcd",
+        r"GET 1 # # # # etcd",
+        needs=("wrk", "h2load", "etcd"),
+    ),
     "python": Run("1", r"\| tasks: 64 \| # \| # \| # \|", needs_wheel=True),
     "regions": Run("BINARY --share 0.02", r"eu put local_quorum # ms # of one room; cut off #"),
     "scale": Run("BINARY 2000", r"\| peak memory of a node, MB \| # \| # \|"),
@@ -60,7 +64,7 @@ def test_every_script_has_a_run() -> None:
 def test_a_script_ends_well_and_prints_figures(script: str, tmp_path: Path) -> None:
     run = RUNS[script]
     if missing := [it for it in run.needs if not shutil.which(it)]:
-        pytest.skip(f"install the Debian package {missing[0]}")
+        pytest.skip(f"install {missing[0]}")
     # Redis chooses what to be by the name that it is called with.
     (tmp_path / "redis-server").symlink_to(shutil.which("redis-check-rdb") or pytest.fail("install redis-tools"))
     # The scripts get the Python of these tests, which has redis-py.
