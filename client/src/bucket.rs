@@ -395,7 +395,7 @@ impl Bucket {
     }
 
     /// Reads several keys as of one moment. The snapshot writes nothing, unless the keys keep changing: then it locks
-    /// them for that moment.
+    /// them for that moment. No lock stops an eventual write, so the snapshot fails if those never pause.
     pub fn snapshot(&self, keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Commit {
         keys.into_iter().fold(self.commit(), Commit::get)
     }

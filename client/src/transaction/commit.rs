@@ -502,7 +502,7 @@ impl Commit {
             let asked = Box::pin(self.bucket.target_of(key.clone()).has_receipts(budget)).await;
             asked.map_err(|error| error.into_failure_of(self.operation(verb, None)))?;
         }
-        let (digest, mut after_ms) = (digest(&keys), 0);
+        let (digest, mut after_ms, mut was_aborted) = (digest(&keys), 0, false);
         let parts = keys.into_iter().zip(self.parts.values()).map(|(key, part)| self.key_part(key, part));
         let parts = parts.collect::<Result<Vec<_>, Error>>()?;
         let (since_ms, until_written) =
@@ -538,17 +538,27 @@ impl Commit {
                     return Box::pin(self.refused(id, TransactionError::Inapplicable { key: key(index), why }, budget))
                         .await;
                 }
-                Ok(CommitReply::Aborted(Aborted::Settled)) if may_reissue => {}
+                Ok(CommitReply::Aborted(Aborted::Settled)) if may_reissue => was_aborted = true,
                 Ok(CommitReply::Aborted(Aborted::Settled)) => return Err(TransactionError::Aborted),
                 Err(Ended { forgotten_until_ms: Some(until_ms), .. }) if may_reissue => after_ms = until_ms,
                 Err(ended) => {
                     let error = ended.into_error(self.operation(verb, Some(op)), budget).or_needs_upgrade();
-                    let id = (error.outcome() == Outcome::Unknown).then_some(id);
-                    id.inspect(|id| self.remember(*id));
-                    return Err(TransactionError::Failed { error, id });
+                    return Err(self.failed(error, id, was_aborted));
                 }
             }
         }
+    }
+
+    /// The error of the last attempt. If aborts have used up a snapshot's time, they are the cause, and no slow node.
+    fn failed(&self, error: Error, id: TransactionId, was_aborted: bool) -> TransactionError {
+        let is_late =
+            matches!(error, Error::TimedOut { .. }) || matches!(error.reason(), Some(Reason::TimedOut { .. }));
+        if was_aborted && is_late && self.verb() == Verb::Snapshot {
+            return TransactionError::Aborted;
+        }
+        let id = (error.outcome() == Outcome::Unknown).then_some(id);
+        id.inspect(|id| self.remember(*id));
+        TransactionError::Failed { error, id }
     }
 
     fn slot(&self, verb: Verb, after_ms: u64) -> Result<SlotGuard<'_>, Error> {

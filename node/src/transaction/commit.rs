@@ -18,6 +18,8 @@
 //! - *Upon a receipt that awaits an answer*: ask the written key first, and the receipt only after its yes.
 //! - *A read-only transaction* is optimistic: it reads all keys, and then reads them again. If none has changed, that
 //!   is a snapshot. It locks them only after [`OPTIMISTIC_READS_MAX`] reads.
+//! - *Upon the last lock of a read-only transaction*: read the keys at `quorum`, since no lock stops an eventual write.
+//!   If a key has got one since its vote, abort.
 
 use std::sync::Arc;
 
@@ -34,6 +36,7 @@ use quorate_protocol::paxos::{Change, Expect, PaxosState, Token};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::transaction::receipt::Awaiting;
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
+use quorate_protocol::version::siblings::Known;
 use quorate_protocol::{Attempt, Defect, OpId, Options, Siblings};
 use serde::{Deserialize, Serialize};
 
@@ -65,6 +68,8 @@ pub trait Registers {
         id: Option<OpId>,
         change: Change,
     ) -> impl Future<Output = Result<KeyResponse, Failure>>;
+    /// Reads at `quorum` which writes a key has had.
+    fn known(&self, key: &KeyName) -> impl Future<Output = Result<Known, Failure>>;
     /// Whether the key's bucket is at its size quota, or all users that may write the key are at theirs.
     fn is_full(&self, _: &KeyName) -> bool {
         false
@@ -355,9 +360,8 @@ impl Rest {
 
 /// Commits a transaction, or finds out its outcome.
 pub async fn commit(registers: &impl Registers, commit: &Commit) -> (Result<Resolution, Failure>, Rest) {
-    let Commit { transaction, parts, attempt } = commit;
-    let keys = transaction.keys.to_vec();
-    let (options, only_reads) = (registers.options(), parts.iter().all(|part| part.update.is_none()));
+    let Commit { transaction, parts, .. } = commit;
+    let only_reads = parts.iter().all(|part| part.update.is_none());
     // After 200 ms of retries the optimistic read has already failed. Lock the keys at once.
     let is_contended = parts.len() > 1 && transaction.id.issued_ms.saturating_sub(transaction.since_ms) > OPTIMISTIC_MS;
     if only_reads
@@ -366,6 +370,16 @@ pub async fn commit(registers: &impl Registers, commit: &Commit) -> (Result<Reso
     {
         return (resolution, Rest::NOTHING);
     }
+    if only_reads && !needs_one_read(parts) {
+        return Box::pin(locked_snapshot(registers, commit)).await;
+    }
+    vote(registers, commit, only_reads).await
+}
+
+/// Has all keys vote on a transaction, and counts the votes.
+async fn vote(registers: &impl Registers, commit: &Commit, only_reads: bool) -> (Result<Resolution, Failure>, Rest) {
+    let Commit { transaction, parts, attempt } = commit;
+    let (options, keys) = (registers.options(), transaction.keys.to_vec());
     // Once all keys have voted, it is too late to refuse the transaction for reading too much.
     let gets = || parts.iter().enumerate().filter(|(_, part)| part.is_get()).map(|(index, _)| index);
     if !only_reads && !attempt.is_retry() && gets().count() > TRANSACTION_READ_BYTES_MAX / VALUE_BYTES_MAX {
@@ -407,34 +421,58 @@ async fn snapshot(
     registers: &impl Registers,
     Commit { transaction, parts, .. }: &Commit,
 ) -> Result<Option<Resolution>, Failure> {
-    // A version that the client expects existed before its request, so it counts as a first read.
-    let named = |part: &Part| if let Some(Expect::Token(token)) = part.expect { Some(token) } else { None };
-    let is_enough = parts.len() == 1 || parts.iter().all(|part| named(part).is_some());
     let mut before = None;
     for _ in 0..OPTIMISTIC_READS_MAX {
         let found = read_all(registers, &transaction.keys.to_vec()).await?;
-        let is_broken = |(part, state): (&Part, &PaxosState)| {
-            part.expect.as_ref().is_some_and(|it| !state.meets(it, &Pager::none()))
-        };
-        if let Some(index) = parts.iter().zip(&found).position(is_broken) {
-            return Ok(Some(Resolution::Aborted(Aborted::Conflict(index))));
-        }
         // A Paxos register may begin without a change of the key.
         let tokens: Vec<_> = found.iter().map(|state| (state.seq > 0).then(|| state.token())).collect();
         let is_unchanged = before.as_ref() == Some(&tokens) || registers.options().has(Defect::SnapshotReadOnce);
-        if is_enough || is_unchanged {
-            let answer = |(part, state): (&Part, PaxosState)| {
-                Some(KeyAnswer {
-                    token: state.token(),
-                    result: None,
-                    siblings: part.is_get().then_some(state.siblings),
-                })
-            };
-            return Ok(Some(Resolution::Committed(parts.iter().zip(found).map(answer).collect())));
+        let resolution = judged(parts, found);
+        if needs_one_read(parts) || is_unchanged || matches!(resolution, Resolution::Aborted(_)) {
+            return Ok(Some(resolution));
         }
         before = Some(tokens);
     }
     Ok(None)
+}
+
+/// Locks the keys of a read-only transaction, and checks that they all had the versions of their votes at one moment:
+/// after the last vote. The client begins an aborted snapshot again.
+async fn locked_snapshot(registers: &impl Registers, commit: &Commit) -> (Result<Resolution, Failure>, Rest) {
+    // Only the vote on a get returns the key's versions.
+    let gets = Commit { parts: vec![Part::default(); commit.parts.len()], ..commit.clone() };
+    let (answers, rest) = match vote(registers, &gets, true).await {
+        (Ok(Resolution::Committed(answers)), rest) => (answers, rest),
+        ended => return ended,
+    };
+    let check = async {
+        let keys = commit.transaction.keys.to_vec();
+        let found: Vec<_> = answers.into_iter().map(state_of).collect::<Result<_, _>>()?;
+        let reads: Vec<_> = keys.iter().map(|key| registers.known(key)).collect();
+        let known: Vec<_> = stream::iter(reads).buffered(keys_at_once(registers, &keys)).try_collect().await?;
+        let is_current = found.iter().zip(&known).all(|(state, known)| state.siblings.known().includes(known));
+        Ok(if is_current { judged(&commit.parts, found) } else { Resolution::Aborted(Aborted::Settled) })
+    };
+    (check.await, rest)
+}
+
+/// Whether one read of each key makes a snapshot. A version that the client expects existed before its request, so it
+/// counts as a first read.
+fn needs_one_read(parts: &[Part]) -> bool {
+    parts.len() == 1 || parts.iter().all(|part| matches!(part.expect, Some(Expect::Token(_))))
+}
+
+/// The outcome of a read-only transaction that has found these states.
+fn judged(parts: &[Part], found: Vec<PaxosState>) -> Resolution {
+    let is_broken =
+        |(part, state): (&Part, &PaxosState)| part.expect.as_ref().is_some_and(|it| !state.meets(it, &Pager::none()));
+    if let Some(index) = parts.iter().zip(&found).position(is_broken) {
+        return Resolution::Aborted(Aborted::Conflict(index));
+    }
+    let answer = |(part, state): (&Part, PaxosState)| {
+        Some(KeyAnswer { token: state.token(), result: None, siblings: part.is_get().then_some(state.siblings) })
+    };
+    Resolution::Committed(parts.iter().zip(found).map(answer).collect())
 }
 
 /// The versions of some keys, each read by itself.
@@ -454,7 +492,10 @@ async fn read_all(registers: &impl Registers, keys: &[KeyName]) -> Result<Vec<Pa
 
 /// The version and the values of a key.
 pub(crate) async fn read(registers: &impl Registers, key: &KeyName) -> Result<PaxosState, Failure> {
-    let found = registers.change(key, None, Change::Identity).await?.answer();
+    state_of(registers.change(key, None, Change::Identity).await?.answer())
+}
+
+fn state_of(found: Option<KeyAnswer>) -> Result<PaxosState, Failure> {
     let KeyAnswer { token, siblings, .. } =
         found.ok_or(Failure::refused(Reason::Refused { refusal: Refusal::Malformed }))?;
     Ok(PaxosState { inc: token.inc, seq: token.seq, siblings: siblings.unwrap_or_default(), ..PaxosState::default() })

@@ -26,6 +26,7 @@ use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::transaction::bulk::Bulk;
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
+use quorate_protocol::version::siblings::Known;
 use quorate_protocol::{Attempt, Level, OpId, Options, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
@@ -329,6 +330,15 @@ impl<E: Env> Registers for Cluster<'_, E> {
                 node.env.sleep_until(again).await;
             }
         }
+    }
+
+    async fn known(&self, key: &KeyName) -> Result<Known, Failure> {
+        let (key, deadline) = (self.node.locate(key.bucket, &key.key), self.deadline_of(&Change::Identity));
+        let request = Request { key, level: Level::Quorum, deadline, operation: Operation::Read { seen: None } };
+        let Response::Read(answer) = coordinator::run_own(self.node, request).await? else {
+            unreachable!("a quorum read finds siblings")
+        };
+        Ok(answer.siblings.known().clone())
     }
 
     fn may_ask_many(&self, keys: &[KeyName]) -> bool {

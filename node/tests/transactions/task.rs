@@ -22,6 +22,7 @@ use quorate_protocol::transaction::key_names::{KeyNames, Role};
 use quorate_protocol::transaction::log;
 use quorate_protocol::transaction::log::{LogChange, Unreadable};
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction, Update};
+use quorate_protocol::version::siblings::Known;
 use quorate_protocol::{Attempt, BucketId, ClientId, Level, OpId, Options, Siblings};
 
 use crate::world::Scenario;
@@ -116,6 +117,11 @@ impl Registers for Replay<'_> {
             let Awaited(replay, step) = &awaited;
             replay.answers.get(step).map_or(Poll::Pending, |said| Poll::Ready(Ok(said.clone())))
         })
+    }
+
+    /// The keys of this model get no eventual writes.
+    async fn known(&self, _: &KeyName) -> Result<Known, Failure> {
+        Ok(Known::default())
     }
 
     fn finished(&self, transaction: &Transaction) {

@@ -1,9 +1,10 @@
 //! `MGET` reads many keys by claims: without a write, from any node, and as of one moment.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use futures::future::{join, join_all};
-use quorate_client::{Client, Level};
+use quorate_client::{Client, Level, TransactionError};
 use quorate_gateway::import::Value;
 
 use super::connection::{Connection, Outcome, pause};
@@ -86,4 +87,32 @@ fn many_keys_are_read_as_of_one_moment_beside_eventual_and_linearizable_writes()
             join(write, join_all(NODES.map(read))).await;
         });
     }
+}
+
+/// A snapshot whose keys keep changing locks them, 32 at a time. It once missed a write of its first key, and showed a
+/// later write of its last key.
+#[test]
+fn a_snapshot_that_locks_its_keys_is_of_one_moment_beside_eventual_writes() {
+    const WRITES: u64 = 150;
+    simulate(1, FIVE, async |cluster| {
+        let (client, is_writing) = (cluster.client().await, Cell::new(true));
+        let keys = Vec::from_iter((0..KEYS).map(|key| format!("k{key:03}")));
+        let (first, last) = (&keys[0], &keys[keys.len() - 1]);
+        let write = async {
+            for (number, key) in (1..=WRITES).flat_map(|number| [(number, first), (number, last)]) {
+                client.put(key, number.to_string()).at_level(Level::Quorum).await.expect("all are up");
+            }
+            is_writing.set(false);
+        };
+        let read = async {
+            let hurried = client.snapshot(&keys).deadline(Duration::from_secs(1)).await;
+            assert!(matches!(hurried, Err(TransactionError::Aborted)), "the writes never pause: {hurried:?}");
+            while is_writing.get() {
+                let found = client.snapshot(&keys).deadline(Duration::from_mins(1)).await.expect("the writes end");
+                let [a, b] = [first, last].map(|key| found.json::<u64>(key).expect("a number").unwrap_or(0));
+                assert!((b..=b + 1).contains(&a), "the first key is {a}, and the last is {b}");
+            }
+        };
+        join(write, read).await;
+    });
 }
