@@ -249,12 +249,6 @@ impl KeyCounts {
 }
 
 impl Difference {
-    /// Returns by how many bytes the key and its values have shrunk.
-    #[must_use]
-    pub fn freed_bytes(&self) -> u64 {
-        self.delta.counts.live_bytes.cast_signed().min(0).unsigned_abs()
-    }
-
     /// Returns the difference between a key's record before and after a change, or `None` if the change shows in
     /// neither the tree nor the repair index.
     #[must_use]

@@ -21,8 +21,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_anti_entropy::index;
-use quorate_protocol::KeyRecord;
 use quorate_protocol::replica::key::{StoredPart, after_prefix, prefix};
+use quorate_protocol::{KeyRecord, Siblings};
 
 use crate::store::engine::{Engine, Table};
 use crate::store::{Shared, StoreError, StoreOptions};
@@ -87,13 +87,18 @@ impl Garbage {
 
 /// By how many bytes a write shrinks a record's values, and the results that it keeps for retries.
 ///
-/// The Merkle tree's count would not do: it falls when a linearizable delete is accepted, but the record keeps the old
-/// value until it is written back, seconds later.
+/// The Merkle tree's count would not do, since it leaves out values that the record still holds. After a linearizable
+/// delete, the eventual versions keep the value until the write-back. After an eventual delete, the accepted state
+/// keeps it until the next round.
 pub(crate) fn freed_bytes(records: [&KeyRecord; 2]) -> u64 {
+    let value_bytes = |siblings: &Siblings| {
+        let values = siblings.live().filter_map(|(_, version)| version.value());
+        values.map(Bytes::len).fold(siblings.collection_bytes(), usize::saturating_add)
+    };
     let [before, after] = records.map(|KeyRecord { eventual, paxos, .. }| {
-        let values = eventual.live().filter_map(|(_, version)| version.value());
-        let results = paxos.accepted.iter().flat_map(|accepted| accepted.state.once.results());
-        values.chain(results).map(Bytes::len).fold(eventual.collection_bytes(), usize::saturating_add)
+        let state = paxos.accepted.as_ref().map(|accepted| &accepted.state);
+        let values = value_bytes(eventual).max(state.map_or(0, |state| value_bytes(&state.siblings)));
+        state.iter().flat_map(|state| state.once.results()).map(Bytes::len).fold(values, usize::saturating_add)
     });
     before.saturating_sub(after) as u64
 }

@@ -107,6 +107,9 @@ fn a_deleted_value_is_garbage_when_its_row_goes_and_not_when_the_delete_is_accep
     accept(&mut accepted, &delete);
     let deleted = write(&store, &delete);
     assert_eq!([[&written, &accepted], [&accepted, &deleted]].map(freed_bytes), [0, BYTES as u64]);
+    // An eventual delete leaves the value in the accepted state.
+    let hidden = KeyRecord { eventual: deleted.eventual.clone(), ..written.clone() };
+    assert_eq!([[&written, &hidden], [&hidden, &deleted]].map(freed_bytes), [0, BYTES as u64]);
 }
 
 #[test]
