@@ -17,9 +17,11 @@
 //! - *Upon a key whose bucket is being cleared, or was*: its vote may be lost, so an [`Arbiter`] records the outcome.
 //! - *Upon a receipt that awaits an answer*: ask the written key first, and the receipt only after its yes.
 //! - *A read-only transaction* is optimistic: it reads all keys, and then reads them again. If none has changed, that
-//!   is a snapshot. It locks them only after [`OPTIMISTIC_READS_MAX`] reads.
+//!   is a snapshot. So is the second of three reads in which only one key changes. Otherwise it locks the keys.
 //! - *Upon the last lock of a read-only transaction*: read the keys at `quorum`, since no lock stops an eventual write.
 //!   If a key has got one since its vote, abort.
+//! - *Upon a transaction that writes, and gets a key beside other gets or checks*: check the gets in the same way. One
+//!   written key votes only after that, since the last yes commits.
 
 use std::sync::Arc;
 
@@ -213,11 +215,11 @@ impl Tally {
     }
 
     /// Collects the votes. A receipt that awaits the answer of the other key votes after that key's yes.
-    async fn of_votes(
-        registers: &impl Registers,
-        Commit { transaction, parts, .. }: &Commit,
-        keys: &[KeyName],
-    ) -> Self {
+    async fn of_votes(registers: &impl Registers, commit: &Commit, keys: &[KeyName]) -> Self {
+        let Commit { transaction, parts, .. } = commit;
+        if let Some(last) = last_voter(parts) {
+            return Box::pin(Self::with_checked_gets(registers, commit, keys, last)).await;
+        }
         let vote = |part| Change::Vote(Arc::clone(transaction), part);
         let Some(receipt) = Awaiting::among(keys, parts) else {
             return Self::of(registers, transaction.id, keys, |index| vote(parts[index].clone())).await;
@@ -229,6 +231,30 @@ impl Tally {
             tally.0[receipt.index] = Some(ask(receipt.index, receipt.answered(token, result)).await);
         }
         tally.0[written] = Some(response);
+        tally
+    }
+
+    /// Collects all votes but that of the key at `last`. That key votes if the gets are of one moment. Otherwise it is
+    /// polled, which aborts the transaction unless an earlier attempt has got its vote.
+    async fn with_checked_gets(registers: &impl Registers, commit: &Commit, keys: &[KeyName], last: usize) -> Self {
+        let Commit { transaction, parts, .. } = commit;
+        let vote = |index: usize| Change::Vote(Arc::clone(transaction), parts[index].clone());
+        let others = [&keys[..last], &keys[last + 1..]].concat();
+        let mut tally = Self::of(registers, transaction.id, &others, |at| vote(at + usize::from(at >= last))).await;
+        if !tally.is_committed() {
+            let failure = tally.0.iter().flatten().find_map(|response| response.as_ref().err()).cloned();
+            tally.0.insert(last, failure.map(|failure| Err(Failure { outcome: Outcome::NotApplied, ..failure })));
+            return tally;
+        }
+        let found = others.iter().zip(&tally.0);
+        let found = found.filter_map(|(key, it)| Some((key.clone(), it.as_ref()?.as_ref().ok()?.siblings.as_ref()?)));
+        let (gets, found): (Vec<_>, Vec<_>) = found.unzip();
+        let is_current = !tally.has(is_applied) && are_current(registers, &gets, &found).await == Ok(true);
+        if !is_current {
+            tally.0.iter_mut().flatten().flatten().for_each(|response| response.siblings = None);
+        }
+        let change = if is_current { vote(last) } else { Change::Poll };
+        tally.0.insert(last, Some(registers.change(&keys[last], Some(transaction.id), change).await));
         tally
     }
 
@@ -304,6 +330,22 @@ impl Tally {
             None => Failure { outcome: Outcome::Unknown, ..failures.swap_remove(0) },
         }
     }
+}
+
+/// The written key that votes after the gets are checked, if they need a check. A key without a condition is preferred,
+/// so that no condition sees a later state than the gets do.
+fn last_voter(parts: &[Part]) -> Option<usize> {
+    let written = parts.iter().enumerate().filter(|(_, part)| part.update.is_some());
+    let reads = parts.iter().filter(|part| part.is_get() || part.expect.is_some());
+    let (last, _) = written.min_by_key(|(_, part)| part.expect.is_some())?;
+    (parts.iter().any(Part::is_get) && reads.count() > 1).then_some(last)
+}
+
+/// Whether none of these keys has got a write beyond the versions that were `found`.
+async fn are_current(registers: &impl Registers, keys: &[KeyName], found: &[&Siblings]) -> Result<bool, Failure> {
+    let reads: Vec<_> = keys.iter().map(|key| registers.known(key)).collect();
+    let known: Vec<_> = stream::iter(reads).buffered(keys_at_once(registers, keys)).try_collect().await?;
+    Ok(found.iter().zip(&known).all(|(found, known)| found.known().includes(known)))
 }
 
 pub(super) fn aborted_by(index: usize, decision: &Decision) -> Option<Aborted> {
@@ -421,17 +463,25 @@ async fn snapshot(
     registers: &impl Registers,
     Commit { transaction, parts, .. }: &Commit,
 ) -> Result<Option<Resolution>, Failure> {
-    let mut before = None;
+    // `busy` is the only key that has changed between the last two reads, with its state in the later one.
+    let (mut before, mut busy) = (Vec::new(), None);
     for _ in 0..OPTIMISTIC_READS_MAX {
-        let found = read_all(registers, &transaction.keys.to_vec()).await?;
+        let mut found = read_all(registers, &transaction.keys.to_vec()).await?;
         // A Paxos register may begin without a change of the key.
         let tokens: Vec<_> = found.iter().map(|state| (state.seq > 0).then(|| state.token())).collect();
-        let is_unchanged = before.as_ref() == Some(&tokens) || registers.options().has(Defect::SnapshotReadOnce);
+        let changed: Vec<_> = (0..tokens.len()).filter(|index| before.get(*index) != tokens.get(*index)).collect();
+        let mut is_snapshot = changed.is_empty() || registers.options().has(Defect::SnapshotReadOnce);
+        match (&changed[..], busy.take()) {
+            // All other keys were the same before that state was read, and afterwards.
+            (&[index], Some((again, state))) if index == again => (found[index], is_snapshot) = (state, true),
+            (&[index], _) => busy = Some((index, found[index].clone())),
+            _ => {}
+        }
         let resolution = judged(parts, found);
-        if needs_one_read(parts) || is_unchanged || matches!(resolution, Resolution::Aborted(_)) {
+        if needs_one_read(parts) || is_snapshot || matches!(resolution, Resolution::Aborted(_)) {
             return Ok(Some(resolution));
         }
-        before = Some(tokens);
+        before = tokens;
     }
     Ok(None)
 }
@@ -448,9 +498,8 @@ async fn locked_snapshot(registers: &impl Registers, commit: &Commit) -> (Result
     let check = async {
         let keys = commit.transaction.keys.to_vec();
         let found: Vec<_> = answers.into_iter().map(state_of).collect::<Result<_, _>>()?;
-        let reads: Vec<_> = keys.iter().map(|key| registers.known(key)).collect();
-        let known: Vec<_> = stream::iter(reads).buffered(keys_at_once(registers, &keys)).try_collect().await?;
-        let is_current = found.iter().zip(&known).all(|(state, known)| state.siblings.known().includes(known));
+        let versions: Vec<_> = found.iter().map(|state| &state.siblings).collect();
+        let is_current = are_current(registers, &keys, &versions).await?;
         Ok(if is_current { judged(&commit.parts, found) } else { Resolution::Aborted(Aborted::Settled) })
     };
     (check.await, rest)

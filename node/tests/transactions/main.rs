@@ -126,7 +126,18 @@ fn m33_a_log_grows_while_it_is_copied_and_read() {
 
 #[test]
 fn a_snapshot_beside_a_transfer() {
-    holds(&snapshot(), 1_321);
+    holds(&snapshot(), 1_298);
+}
+
+#[test]
+fn a_snapshot_of_one_busy_key_beside_a_transfer() {
+    holds(&scenario(&[TWO], &[], &[Commit(0), Snapshot, Increment(1), Increment(1)]), 22_203);
+}
+
+#[test]
+fn a_retry_finds_its_gets_stale_while_the_first_attempt_commits() {
+    const JOBS: &[Job] = &[Job::Gets { which: 0, is_stale: false }, Job::Gets { which: 0, is_stale: true }, Get(0)];
+    holds(&scenario(&[&[(0, true), (1, false), (2, false)]], &[], JOBS), 4_811);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{self, Poll, Waker};
 
 use bytes::Bytes;
 use futures::future::{Either, ready};
@@ -17,11 +17,12 @@ use quorate_protocol::api::message::Aborted;
 use quorate_protocol::api::outcome::OutcomeReply;
 use quorate_protocol::paxos::operation::Decision;
 use quorate_protocol::paxos::state::number;
-use quorate_protocol::paxos::{Change, Expect, Function, Token};
+use quorate_protocol::paxos::{Ballot, Change, Expect, Function, Token};
 use quorate_protocol::transaction::key_names::{KeyNames, Role};
 use quorate_protocol::transaction::log;
 use quorate_protocol::transaction::log::{LogChange, Unreadable};
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction, Update};
+use quorate_protocol::version::context::{Actor, Context, Dot};
 use quorate_protocol::version::siblings::Known;
 use quorate_protocol::{Attempt, BucketId, ClientId, Level, OpId, Options, Siblings};
 
@@ -36,6 +37,12 @@ pub(crate) enum Job {
     Reread {
         which: usize,
         after_votes: bool,
+    },
+    /// Commits a transaction that gets its read-only keys. If `is_stale`, the job is a retry that finds an eventual
+    /// write in those keys.
+    Gets {
+        which: usize,
+        is_stale: bool,
     },
     /// Sends a transaction's `Commit` again.
     Retry(usize),
@@ -87,6 +94,8 @@ pub(crate) struct Progress {
 struct Replay<'a> {
     answers: &'a BTreeMap<usize, KeyResponse>,
     options: Options,
+    /// Whether each read at `quorum` finds an eventual write.
+    is_stale: bool,
     progress: RefCell<Progress>,
 }
 
@@ -119,9 +128,8 @@ impl Registers for Replay<'_> {
         })
     }
 
-    /// The keys of this model get no eventual writes.
     async fn known(&self, _: &KeyName) -> Result<Known, Failure> {
-        Ok(Known::default())
+        Ok(Context::from_iter(self.is_stale.then_some(Dot { actor: Actor::Chain(Ballot::ZERO), n: 1 })).into())
     }
 
     fn finished(&self, transaction: &Transaction) {
@@ -160,11 +168,12 @@ pub(crate) fn commit(scenario: &Scenario, which: usize, attempt: Attempt) -> Com
 
 /// Runs the job at a place as far as its answers take it.
 pub(crate) fn replay(scenario: &Scenario, place: usize, answers: &BTreeMap<usize, KeyResponse>) -> Progress {
-    let replay = Replay { answers, options: scenario.options(), progress: RefCell::default() };
+    let is_stale = matches!(scenario.jobs[place], Job::Gets { is_stale: true, .. });
+    let replay = Replay { answers, options: scenario.options(), is_stale, progress: RefCell::default() };
     let awaited = {
         let mut job = pin!(run(scenario, place, &replay));
         // `FuturesUnordered` lets others have a turn now and then.
-        let is_over = (0..8).any(|_| job.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready());
+        let is_over = (0..8).any(|_| job.as_mut().poll(&mut task::Context::from_waker(Waker::noop())).is_ready());
         if is_over { BTreeSet::new() } else { replay.progress.borrow().awaited.clone() }
     };
     let awaited = awaited.into_iter().filter(|step| !answers.contains_key(step)).collect();
@@ -178,6 +187,11 @@ async fn run(scenario: &Scenario, place: usize, registers: &Replay<'_>) {
     match scenario.jobs[place] {
         Job::Commit(which) => send(registers, &of(which)).await,
         Job::Retry(which) => send(registers, &commit(scenario, which, Attempt(1))).await,
+        Job::Gets { which, is_stale } => {
+            let mut commit = commit(scenario, which, Attempt(is_stale.into()));
+            commit.parts.iter_mut().for_each(|part| part.expect = None);
+            send(registers, &commit).await;
+        }
         Job::Reread { which, after_votes } => reread(registers, of(which), after_votes).await,
         Job::LateVote(which, part) => {
             let Commit { transaction, parts, .. } = of(which);

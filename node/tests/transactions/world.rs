@@ -115,10 +115,10 @@ impl Scenario {
 
     /// The transaction that a job is told about.
     fn transaction_of(&self, place: usize) -> Option<usize> {
-        if let Job::Commit(which) | Job::Retry(which) | Job::Ask(which) | Job::Reread { which, .. } = self.jobs[place] {
-            Some(which)
-        } else {
-            None
+        match self.jobs[place] {
+            Job::Commit(which) | Job::Retry(which) | Job::Ask(which) => Some(which),
+            Job::Reread { which, .. } | Job::Gets { which, .. } => Some(which),
+            _ => None,
         }
     }
 

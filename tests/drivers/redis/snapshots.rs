@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use quorate_client::{Client, Level, TransactionError};
+use quorate_client::{Client, Commit, Committed, Level, TransactionError};
 use quorate_gateway::import::Value;
 
 use super::connection::{Connection, Outcome, pause};
@@ -89,30 +89,73 @@ fn many_keys_are_read_as_of_one_moment_beside_eventual_and_linearizable_writes()
     }
 }
 
+/// Counts up at `quorum` in each of these keys in turn, without a pause.
+async fn count_up(client: &Client, keys: &[&String], is_writing: &Cell<bool>) {
+    for (number, key) in (1..=150).flat_map(|number| keys.iter().map(move |key| (number, key))) {
+        client.put(key, number.to_string()).at_level(Level::Quorum).await.expect("all are up");
+    }
+    is_writing.set(false);
+}
+
+fn names() -> Vec<String> {
+    Vec::from_iter((0..KEYS).map(|key| format!("k{key:03}")))
+}
+
+/// The first and the last key are counted up in this order.
+#[track_caller]
+fn assert_one_moment(found: &Committed, keys: [&String; 2]) {
+    let [a, b] = keys.map(|key| found.json::<u64>(key).expect("a number").unwrap_or(0));
+    assert!((b..=b + 1).contains(&a), "the first key is {a}, and the last is {b}");
+}
+
 /// A snapshot whose keys keep changing locks them, 32 at a time. It once missed a write of its first key, and showed a
 /// later write of its last key.
 #[test]
 fn a_snapshot_that_locks_its_keys_is_of_one_moment_beside_eventual_writes() {
-    const WRITES: u64 = 150;
     simulate(1, FIVE, async |cluster| {
-        let (client, is_writing) = (cluster.client().await, Cell::new(true));
-        let keys = Vec::from_iter((0..KEYS).map(|key| format!("k{key:03}")));
-        let (first, last) = (&keys[0], &keys[keys.len() - 1]);
-        let write = async {
-            for (number, key) in (1..=WRITES).flat_map(|number| [(number, first), (number, last)]) {
-                client.put(key, number.to_string()).at_level(Level::Quorum).await.expect("all are up");
-            }
-            is_writing.set(false);
-        };
+        let (client, is_writing, keys) = (cluster.client().await, Cell::new(true), names());
+        let ends = [&keys[0], &keys[keys.len() - 1]];
         let read = async {
             let hurried = client.snapshot(&keys).deadline(Duration::from_secs(1)).await;
             assert!(matches!(hurried, Err(TransactionError::Aborted)), "the writes never pause: {hurried:?}");
             while is_writing.get() {
                 let found = client.snapshot(&keys).deadline(Duration::from_mins(1)).await.expect("the writes end");
-                let [a, b] = [first, last].map(|key| found.json::<u64>(key).expect("a number").unwrap_or(0));
-                assert!((b..=b + 1).contains(&a), "the first key is {a}, and the last is {b}");
+                assert_one_moment(&found, ends);
             }
         };
-        join(write, read).await;
+        join(count_up(&client, &ends, &is_writing), read).await;
+    });
+}
+
+/// Three reads take about 150 simulated milliseconds. Locks, which the writes abort, would take above 500.
+#[test]
+fn a_snapshot_does_not_wait_for_the_writes_of_one_busy_key_to_pause() {
+    simulate(1, FIVE, async |cluster| {
+        let (client, is_writing, keys) = (cluster.client().await, Cell::new(true), names());
+        let read = async {
+            for _ in 0..3 {
+                client.snapshot(&keys).deadline(Duration::from_millis(350)).await.expect("three reads suffice");
+            }
+            assert!(is_writing.get(), "a snapshot has waited for the last write");
+        };
+        join(count_up(&client, &[&keys[0]], &is_writing), read).await;
+    });
+}
+
+/// Its keys vote 32 at a time, as those of a snapshot do.
+#[test]
+fn the_gets_of_a_transaction_that_writes_are_of_one_moment_beside_eventual_writes() {
+    simulate(1, FIVE, async |cluster| {
+        let (client, is_writing, keys) = (cluster.client().await, Cell::new(true), names());
+        let ends = [&keys[0], &keys[keys.len() - 1]];
+        let read = async {
+            for count in (1..).take_while(|_| is_writing.get()) {
+                let commit = keys.iter().fold(client.commit().incr("count", 1), Commit::get);
+                let found = commit.deadline(Duration::from_mins(1)).await.expect("the writes end");
+                assert_eq!(found.number("count"), Some(count), "an aborted attempt applies nothing");
+                assert_one_moment(&found, ends);
+            }
+        };
+        join(count_up(&client, &ends, &is_writing), read).await;
     });
 }
