@@ -502,7 +502,7 @@ impl Commit {
             let asked = Box::pin(self.bucket.target_of(key.clone()).has_receipts(budget)).await;
             asked.map_err(|error| error.into_failure_of(self.operation(verb, None)))?;
         }
-        let (digest, mut after_ms, mut was_aborted) = (digest(&keys), 0, false);
+        let (digest, mut after_ms, mut aborts) = (digest(&keys), 0, Aborts::default());
         let parts = keys.into_iter().zip(self.parts.values()).map(|(key, part)| self.key_part(key, part));
         let parts = parts.collect::<Result<Vec<_>, Error>>()?;
         let (since_ms, until_written) =
@@ -521,6 +521,7 @@ impl Commit {
                 bulk,
                 shows_newest: false,
             };
+            let begun = budget.elapsed_micros();
             let sent = self.send(&request, verb, budget).await?;
             slot.is_known = !sent.as_ref().is_err_and(|ended| ended.outcome == Outcome::Unknown);
             let key = |index: usize| self.parts.keys().nth(index).map(|(_, key)| key.clone()).unwrap_or_default();
@@ -538,12 +539,16 @@ impl Commit {
                     return Box::pin(self.refused(id, TransactionError::Inapplicable { key: key(index), why }, budget))
                         .await;
                 }
-                Ok(CommitReply::Aborted(Aborted::Settled)) if may_reissue => was_aborted = true,
-                Ok(CommitReply::Aborted(Aborted::Settled)) => return Err(TransactionError::Aborted),
+                Ok(CommitReply::Aborted(Aborted::Settled)) => {
+                    aborts.count(budget.elapsed_micros() - begun);
+                    if !may_reissue || !aborts.has_time(budget.micros_left()) {
+                        return Err(TransactionError::Aborted);
+                    }
+                }
                 Err(Ended { forgotten_until_ms: Some(until_ms), .. }) if may_reissue => after_ms = until_ms,
                 Err(ended) => {
                     let error = ended.into_error(self.operation(verb, Some(op)), budget).or_needs_upgrade();
-                    return Err(self.failed(error, id, was_aborted));
+                    return Err(self.failed(error, id, aborts.number > 0));
                 }
             }
         }
@@ -570,6 +575,26 @@ impl Commit {
         let issued = inner.transaction_lanes.lock().issue(b"", inner.now_ms().max(after_ms.saturating_add(1)));
         let op = issued.map_err(|source| Error::TooManyWrites { operation: self.operation(verb, None), source })?;
         Ok(SlotGuard { op, inner: Some(inner), is_known: false })
+    }
+}
+
+/// The attempts of a transaction that were aborted.
+#[derive(Default)]
+struct Aborts {
+    number: usize,
+    shortest_micros: u64,
+}
+
+impl Aborts {
+    fn count(&mut self, micros: u64) {
+        self.shortest_micros = if self.number == 0 { micros } else { micros.min(self.shortest_micros) };
+        self.number += 1;
+    }
+
+    /// Whether another attempt is likely to end in time. One that meets the deadline has an unknown outcome, which is
+    /// worse than an abort. A single abort says little: that attempt may have waited for a dead client's keys.
+    fn has_time(&self, micros_left: u64) -> bool {
+        self.number < 2 || micros_left > 2 * self.shortest_micros
     }
 }
 

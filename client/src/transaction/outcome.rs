@@ -127,8 +127,8 @@ pub enum TransactionError {
         /// Why the function does not apply.
         why: Inapplicable,
     },
-    /// A competing operation on the same keys aborted the transaction.
-    #[error("the transaction was aborted by others that wanted its keys. not applied")]
+    /// A competing operation on the same keys aborted the transaction, or eventual writes kept changing what it gets.
+    #[error("the transaction was aborted by others that wanted its keys, or kept writing them. not applied")]
     Aborted,
     /// A key that was read as one value has several.
     #[error(transparent)]

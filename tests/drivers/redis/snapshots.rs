@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use quorate_client::{Client, Commit, Committed, Level, TransactionError};
 use quorate_gateway::import::Value;
+use tokio::time::Instant;
 
 use super::connection::{Connection, Outcome, pause};
 use super::pipelines::{FIVE, simulate};
@@ -139,6 +140,31 @@ fn a_snapshot_does_not_wait_for_the_writes_of_one_busy_key_to_pause() {
             assert!(is_writing.get(), "a snapshot has waited for the last write");
         };
         join(count_up(&client, &[&keys[0]], &is_writing), read).await;
+    });
+}
+
+/// `MGET` once waited for the deadlines of six snapshots, and a transaction ended with an unknown outcome.
+#[test]
+#[ignore = "slow without optimisation; `make test-long` runs it"]
+fn reads_beside_writes_that_never_pause_fail_soon_and_for_certain() {
+    simulate(1, FIVE, async |cluster| {
+        let (client, is_reading, keys) = (cluster.client().await, Cell::new(true), &names()[..16]);
+        let write = async |key| {
+            while is_reading.get() {
+                client.put(key, "1").at_level(Level::Quorum).await.expect("all are up");
+            }
+        };
+        let read = async {
+            let commit = keys.iter().fold(client.commit().incr("count", 1), Commit::get);
+            let ended = commit.deadline(Duration::from_secs(2)).await;
+            assert!(matches!(ended, Err(TransactionError::Aborted)), "{ended:?}");
+            let (mut redis, begun) = (Connection::open(N1, &Tally::default()).await, Instant::now());
+            let answer = redis.ask(&format!("MGET {}", keys.join(" "))).await;
+            assert_eq!(answer, Outcome::NotApplied);
+            assert!(begun.elapsed() < Duration::from_secs(12), "{:?}", begun.elapsed());
+            is_reading.set(false);
+        };
+        join(join_all(keys.iter().map(write)), read).await;
     });
 }
 

@@ -51,7 +51,7 @@ const UPDATES_TIME: Duration = Duration::from_millis(2);
 /// taken.
 const GATHER_MAX: Duration = Duration::from_millis(10);
 
-/// A group is given up only after this number of conflicts, however long they take.
+/// A group is given up only after this number of conflicts, however long they take, or after a failed snapshot.
 pub(crate) const CONFLICTS_MIN: usize = 8;
 
 /// More conflicts than this come from writers that use no gateway, and so take no lock.
@@ -200,6 +200,8 @@ struct Attempts {
     lock: Option<Lock>,
     conflicts: usize,
     first_conflict: Option<Instant>,
+    /// Whether the last run, of a single job, has failed to read its keys. A snapshot retries until its own deadline.
+    is_unread: bool,
     /// The keys of the last run, and whether it has written.
     used: Vec<Name>,
     has_written: bool,
@@ -293,7 +295,8 @@ fn is_separable(group: &[Queued]) -> bool {
 impl Attempts {
     fn may_retry(&mut self, timeout: Duration) -> bool {
         self.conflicts += 1;
-        self.first_conflict.get_or_insert_with(Instant::now).elapsed() < timeout || self.conflicts < CONFLICTS_MIN
+        let has_time = self.first_conflict.get_or_insert_with(Instant::now).elapsed() < timeout;
+        has_time || (self.conflicts < CONFLICTS_MIN && !self.is_unread)
     }
 
     /// Locks the keys of a group if they are contended. Returns whether the keys were locked.
@@ -315,7 +318,9 @@ impl Attempts {
     async fn run(&mut self, caller: &Arc<Caller>, group: &[Queued]) -> (usize, Result<Vec<Answer>, Error>) {
         self.runs += 1;
         let jobs: Vec<_> = group.iter().map(|it| Arc::clone(&it.job)).collect();
-        let (mut space, answers) = match self.execute(caller, jobs).await {
+        let executed = self.execute(caller, jobs).await;
+        self.is_unread = executed.is_err() && group.len() == 1;
+        let (mut space, answers) = match executed {
             Ok(executed) => executed,
             Err(error) => return (group.len(), Err(error)),
         };

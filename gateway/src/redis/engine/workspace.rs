@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::iter;
-use quorate_client::{Answered, Commit, Level, Sibling, Token};
+use quorate_client::{Answered, Commit, Level, Sibling, Token, TransactionError};
 use quorate_protocol::admission::users::Right;
 use quorate_protocol::paxos;
 use quorate_protocol::transaction::listing::Listing;
@@ -244,10 +244,11 @@ impl Workspace {
     pub(crate) async fn read_snapshot(&mut self, names: Vec<Name>) -> Result<(), Error> {
         let caller = self.caller()?;
         let get = |commit: Commit, (db, key): &Name| commit.bucket(caller.bucket_name(*db).as_str()).get(key);
-        let Ok(mut found) =
-            names.iter().fold(caller.bucket.commit().deadline(caller.bucket.stretched(RETRY_TIMEOUT)), get).await
-        else {
-            return self.read_ahead(names).await;
+        let snapshot = caller.bucket.commit().deadline(caller.bucket.stretched(RETRY_TIMEOUT));
+        let mut found = match names.iter().fold(snapshot, get).await {
+            Ok(found) => found,
+            Err(TransactionError::Aborted) => return Err(Error::Contended),
+            Err(_) => return self.read_ahead(names).await,
         };
         let mut hidden = Vec::new();
         for name in names {
