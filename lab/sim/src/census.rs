@@ -228,6 +228,12 @@ impl Census {
         Some(&chain.proposals[chain.added_at.get(op)?].state)
     }
 
+    /// Returns the key's version before the round that applied the operation `op`.
+    pub(crate) fn version_before(&self, key: Key, op: &OpId) -> Option<Token> {
+        let Chain { proposals, added_at, .. } = self.chains.get(&key)?;
+        Some(proposals.get(&proposals[added_at.get(op)?].growth.base)?.state.token())
+    }
+
     /// Returns the chosen states and the states that they were built on, each with the first dot of its round.
     pub(crate) fn rounds(&self, key: Key) -> Vec<(Dot, &PaxosState)> {
         let Some(Chain { proposals, .. }) = self.chains.get(&key) else { return Vec::new() };

@@ -37,6 +37,8 @@ struct Applied<'a> {
     minted: Option<&'a MintRecord>,
     /// Whether a retry has covered this application, perhaps without covering all that the application had replaced.
     is_superseded: bool,
+    /// Whether the operation has changed nothing, and has the dot of an earlier round.
+    is_idle: bool,
     /// The result that the operation returned.
     result: Option<&'a Bytes>,
     /// The entries that a trim has to remove.
@@ -120,6 +122,12 @@ impl Applied<'_> {
         let may_miss = may_be_old && own == Level::Linearizable && level != own;
         let is_met = own.is_strict() && level.is_strict() && !may_miss;
         is_met && self.is_acknowledged() && time.1 < begun
+    }
+
+    /// Returns whether a state has this application's effect on a field. An idle operation may have seen eventual
+    /// writes that cancel each other, and its dot does not stand for those.
+    fn is_in(&self, known: &Known, place: &Place) -> bool {
+        known.covers(place, self.dot) && (!self.is_idle || known.includes(self.past))
     }
 
     fn is_acknowledged(&self) -> bool {
@@ -289,6 +297,7 @@ impl Typed {
             is_retry: it.is_retry,
             minted: Some(it),
             is_superseded: self.minted.iter().any(|retry| retry.op == it.op && retry.supersedes.contains(&it.dot)),
+            is_idle: false,
             result: it.result.as_ref(),
             trimmed: Vec::new(),
         });
@@ -304,6 +313,7 @@ impl Typed {
                 is_retry: false,
                 minted: None,
                 is_superseded: false,
+                is_idle: census.version_before(asked.key, &asked.op) == Some(applied.token),
                 result: applied.result.as_ref(),
                 trimmed: Vec::new(),
             }
@@ -349,7 +359,7 @@ impl Typed {
             Seer::Audit => "the last read".to_owned(),
         };
         for (place, steps) in steps {
-            let knows = |step: &Step<'_>| held.known().covers(place, step.applied.dot) || is_promised(step.applied);
+            let knows = |step: &Step<'_>| step.applied.is_in(held.known(), place) || is_promised(step.applied);
             let (allowed, shown) = (allowed(steps, &Vec::from_iter(steps.iter().map(knows))), shown.remove(place));
             if !allowed.contains(&shown) {
                 let (ms, context) = (at.0 / 1_000, held.context());

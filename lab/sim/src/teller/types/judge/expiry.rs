@@ -93,6 +93,7 @@ pub(super) fn add_deletes<'a>(
                 is_retry: false,
                 minted: None,
                 is_superseded: false,
+                is_idle: false,
                 result: None,
                 trimmed: Vec::new(),
             });
