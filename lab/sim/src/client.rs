@@ -241,7 +241,7 @@ impl Client {
             env.recorder.in_order.extend(earlier.map(|it| (it.key, it.op, op)));
         }
         let hurry = if std::mem::take(&mut self.hurries) { HURRY } else { 1 };
-        let deadline = env.now.after(env.options.client.deadline_micros / hurry);
+        let deadline = env.now.after(env.options.deadline_micros_of(self.id) / hurry);
         let first = Attempt(matches!(intent.what, Doing::Settle(_)).into());
         let machine = self.attempts(env, &intent, first, deadline);
         let index = match &intent.what {
@@ -260,7 +260,7 @@ impl Client {
 
     fn attempts(&mut self, env: &ClientEnv<'_>, intent: &Intent, first: Attempt, deadline: Tick) -> Attempts {
         // The run's own client waits longer: a round has the time it takes in a healthy cluster.
-        let patience = if self.id > env.options.clients { env.options.client.deadline_micros / 2 } else { 0 };
+        let patience = if self.id > env.options.clients { env.options.deadline_micros_of(self.id) / 2 } else { 0 };
         let silence_micros = env.options.client.silence_micros.max(patience);
         let attempts = AttemptOptions {
             silence_micros,

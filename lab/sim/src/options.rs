@@ -322,6 +322,15 @@ impl Options {
         self.random_of("distance", 0).pick(&[0, 5_000, 20_000, 60_000]).min(self.client.deadline_micros / 60)
     }
 
+    /// Returns the deadline of a client's operations. The run's own clients judge liveness, so their deadline is never
+    /// shorter than the longest way of a write in a healthy cluster.
+    pub(crate) fn deadline_micros_of(&self, client: u8) -> u64 {
+        // To a node that has left, to a stranger, to a replica, its announcement, a relay, and its region; all and back.
+        const HOPS_MAX: u64 = 12;
+        let longest_way = HOPS_MAX * (self.network.delay_micros_max + self.far_micros());
+        self.client.deadline_micros.max(if client > self.clients { longest_way } else { 0 })
+    }
+
     /// How the cluster of the run begins.
     pub(crate) fn beginning(&self) -> Beginning {
         if self.traffic != Traffic::Upgrade {

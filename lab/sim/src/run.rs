@@ -295,7 +295,7 @@ fn scanner(world: &World) -> u8 {
 fn try_once(world: &mut World, client: u8, via: Vec<NodeId>, intent: Intent) -> bool {
     world.done.clear();
     world.begin(client, via, intent);
-    let deadline = world.now.after(world.options.client.deadline_micros + 1);
+    let deadline = world.now.after(world.options.deadline_micros_of(client) + 1);
     while world.done.is_empty() && world.now < deadline {
         world.run_until(world.now.after(10_000).min(deadline));
     }
