@@ -68,6 +68,7 @@ impl World {
             random.shuffle(&mut alive);
             self.work(operations / 2, self.now.after(LONG_MICROS));
             violation = self.disturb([alive[0], alive[1]], &mut random);
+            let forgiven = self.now.after(HEAL_AFTER_MICROS + STEP_MICROS);
             self.run_until(self.now.after(random.below(3_000_000)));
             let victim = alive.swap_remove(random.pick(&[0, 2, 2]));
             self.trace.say(self.now, format_args!("{victim} dies for good"));
@@ -76,6 +77,10 @@ impl World {
             // The victim may be drained from an absence, and the step that gives it its share back may be under way.
             self.run_until(self.now.after(STEP_MICROS + random.below(LONG_MICROS - STEP_MICROS)));
             self.work(operations / 2, self.now.after(LONG_MICROS));
+            // A long outage adds to the member's next one, until the member has stayed up for `heal_after`.
+            if alive.iter().any(|node| self.may_be_drained.contains(node)) {
+                self.run_until(forgiven.max(self.now));
+            }
             violation = violation.or_else(|| self.until("not-replaced", |world| world.unhealed(&alive)));
             self.may_be_drained.clear();
         }
