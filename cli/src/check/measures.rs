@@ -1,9 +1,10 @@
-//! Measures of a history that do not affect the verdict: how far behind reads were, and how often session guarantees
-//! would have been broken, by level.
+//! Measures of a history that do not affect the verdict: how far behind reads were, how often session guarantees
+//! would have been broken, and how many updates were lost.
 
 use std::collections::BTreeMap;
 
 use quorate_checker::history::{History, Nanos, WordId};
+use quorate_checker::measure::lost_updates;
 use quorate_checker::measure::report::Rate;
 use quorate_checker::promises::Facts;
 use quorate_checker::sessions;
@@ -11,13 +12,14 @@ use quorate_checker::staleness::{self, BOUNDS, Level};
 use quorate_protocol::api::failure::Micros;
 use serde::Serialize;
 
-use crate::output::Columns;
+use crate::output::{Columns, Count};
 
 /// The measures of a history.
 #[derive(Debug)]
 pub(super) struct Measures {
     staleness: BTreeMap<Option<WordId>, Level>,
     sessions: sessions::Report,
+    lost_updates: Rate,
 }
 
 /// The measures in JSON.
@@ -25,6 +27,7 @@ pub(super) struct Measures {
 pub(super) struct MeasuresFields<'a> {
     staleness: Vec<StalenessFields<'a>>,
     sessions: Vec<SessionFields<'a>>,
+    lost_updates: &'a Rate,
 }
 
 #[derive(Debug, Serialize)]
@@ -59,11 +62,11 @@ struct SessionFields<'a> {
 
 impl Measures {
     pub(super) fn of(history: &History, facts: &Facts) -> Self {
-        let staleness = staleness::check(history);
-        Self { staleness, sessions: facts.allowing(history, |allow| sessions::check(history, allow)) }
+        let (staleness, lost_updates) = (staleness::check(history), lost_updates(history));
+        Self { staleness, lost_updates, sessions: facts.allowing(history, |allow| sessions::check(history, allow)) }
     }
 
-    pub(super) fn fields<'a>(&self, history: &'a History) -> MeasuresFields<'a> {
+    pub(super) fn fields<'a>(&'a self, history: &'a History) -> MeasuresFields<'a> {
         let text = |level: &Option<WordId>| level.map(|level| history.names.word_text(level));
         let staleness = self.staleness.iter().map(|(level, found)| StalenessFields {
             level: text(level),
@@ -82,7 +85,11 @@ impl Measures {
             judged: rate.judged,
             violations: rate.violations,
         });
-        MeasuresFields { staleness: staleness.collect(), sessions: sessions.collect() }
+        MeasuresFields {
+            staleness: staleness.collect(),
+            sessions: sessions.collect(),
+            lost_updates: &self.lost_updates,
+        }
     }
 
     /// Formats the measures as tables, and leaves out the tables without rows.
@@ -121,6 +128,12 @@ impl Measures {
                 ]);
             }
             tables.push(table.to_string());
+        }
+        if let Rate { judged: judged @ 1.., count, .. } = self.lost_updates {
+            tables.push(format!(
+                "lost updates, measured: {count} of {} after a read replaced a write that the read had not seen",
+                Count(judged, "write")
+            ));
         }
         tables
     }

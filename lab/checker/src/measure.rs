@@ -16,7 +16,7 @@
 mod excerpt;
 mod freshness;
 mod latency;
-pub(crate) mod numbers;
+pub mod numbers;
 mod outcomes;
 mod promise;
 mod ratios;
@@ -109,6 +109,11 @@ pub struct Subject {
     pub invalid: Vec<String>,
     /// The search limits for checking keys for linearizability at levels that did not promise it.
     pub limits: Limits,
+}
+
+/// Returns how many of a history's read-modify-writes have lost another client's update.
+pub fn lost_updates(history: &History) -> report::Rate {
+    updates::lost(Measured { history, window: Window { begin_ns: 0, end_ns: Nanos::MAX }, clients: None })
 }
 
 /// The operations that are measured.

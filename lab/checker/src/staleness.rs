@@ -19,6 +19,7 @@
 //!
 //! **Limits.** At most [`NEWER_MAX`] writes are looked at for one read: `k` stops growing there. A failed cas that says
 //! what it saw is a read, on a register. Reads of values that nobody or several operations wrote count as unjudged.
+//! Any other read is stale if it missed a write, even a write whose value other writes have too.
 //!
 //! **Complexity.** O(n log n), plus the writes that each read is behind.
 //!
@@ -201,7 +202,7 @@ impl<'a> Newer<'a> {
     /// Whether a write called after the freshest had returned is missed by the read.
     fn counts(&self, read: &Reading, node: u32) -> bool {
         let (lineage, write) = (self.lineage, self.lineage.node(node));
-        if !write.acked || write.twin || write.end >= read.call {
+        if !write.acked || write.end >= read.call {
             return false;
         }
         match lineage.model {

@@ -78,6 +78,17 @@ def test_the_page_of_a_story_tells_what_the_terminal_tells(page, tmp_path):
     check_looks(page, path.as_uri())
 
 
+@pytest.mark.alone
+def test_the_report_on_a_program_begins_with_its_table_and_draws_a_stale_read(page, tmp_path):
+    command = f"{os.environ['QUORATE']} put '<b>{{{{table}}}}:7' yes; {os.environ['QUORATE']} get '<b>{{{{table}}}}:7'"
+    quorate("compare", "--run", command, "--levels=one,quorum", "--out", tmp_path)
+    address = (tmp_path / "report.html").as_uri()
+    page.goto(address)
+    expect(page.locator("#needs tbody tr").first).to_contain_text("<b>{{table}}:*1 of 1 read stale")
+    expect(page.locator(".row.wrong")).to_have_text("read at one: nothing")
+    check_looks(page, address)
+
+
 def test_a_report_begins_with_plain_answers_and_folds_the_rest(page, report):
     page.goto(report)
     expect(page.locator("#answers .level")).to_have_text(["one", "quorum", "linearizable"])

@@ -1,8 +1,9 @@
 //! The workload of one round at one level: a few clients on one new key, and their history.
 //!
 //! The clients begin each turn together, so that operations overlap even at a low rate. In a turn a client reads, then
-//! writes or reads, and reads again. Mostly one client writes, sometimes all do. Each operation names its coordinator:
-//! a client that chose its own would avoid the nodes that are cut off, whose answers matter most.
+//! writes or reads, [pauses](Schedule::pause), and reads again. Mostly one client writes, sometimes all do. Each
+//! operation names its coordinator: a client that chose its own would avoid the nodes that are cut off, whose answers
+//! matter most.
 //!
 //! No write is blind. A put has the context of the preceding read, and a linearizable write is a cas. So every bucket
 //! accepts the writes, and the history says what each write replaced. Values are unique: `c2.7` is the value of client
@@ -30,6 +31,10 @@ const CLIENTS: u64 = 3;
 const OPERATIONS_PER_TURN: u64 = 3;
 /// All clients write at once in one turn out of this many.
 const RACE_EVERY: u64 = 4;
+/// The lengths of pauses, and the number of last reads after which they repeat. That number shares no factor with the
+/// turns of the writers, so each pause follows each kind of turn.
+const PAUSES: u32 = 10;
+const PAUSE_STEPS: u64 = 13;
 
 /// The start times of the turns of a round.
 pub(super) struct Schedule {
@@ -45,6 +50,13 @@ impl Schedule {
         let (begin, period) = (Instant::now(), Duration::from_secs(CLIENTS * OPERATIONS_PER_TURN) / rate);
         let length = period.mul_f64(round.div_duration_f64(period).ceil());
         Self { begin, period, end: begin + length.min(left), stop }
+    }
+
+    /// The pause before the last read of a client's turn. Only a read that comes late shows how long replicas lag. So
+    /// the pauses halve from most of a turn down to about a millisecond, and then some are left out.
+    fn pause(&self, process: u64, turn: u64) -> Duration {
+        let step = u32::try_from((turn * CLIENTS + process) % PAUSE_STEPS).expect("few steps");
+        if step < PAUSES { self.period * 3 / (4 << step) } else { Duration::ZERO }
     }
 }
 
@@ -129,6 +141,8 @@ impl<'a> Workload<'a> {
                 Some(read) => self.put(process, &bucket, &read, value).await,
                 None => drop(self.read(process, &bucket).await),
             }
+            let due = schedule.end.min(Instant::now() + schedule.pause(process, turn));
+            schedule.stop.run_until_cancelled(sleep_until(due)).await;
             self.read(process, &bucket).await;
             if stops_if_denied && self.recorded.borrow().is_denied() {
                 schedule.stop.cancel();

@@ -29,7 +29,7 @@ pub(super) fn quantile(sorted: &[u64], per_mille: usize) -> Option<u64> {
 }
 
 /// Returns the median, 99th percentile and maximum. Sorts `values` in place.
-pub(crate) fn quantiles(values: &mut [u64]) -> Quantiles {
+pub fn quantiles(values: &mut [u64]) -> Quantiles {
     values.sort_unstable();
     Quantiles { p50: quantile(values, 500), p99: quantile(values, 990), max: values.last().copied() }
 }

@@ -615,3 +615,15 @@ fn percents(json: &serde_json::Value) -> Result<(), TestCaseError> {
         _ => Ok(()),
     }
 }
+
+#[test]
+fn an_update_is_lost_although_both_clients_write_the_same_value() {
+    let mut script = crate::testing::Script::new();
+    script.write(1, "0", 0, 10);
+    script.read(1, &["0"], 20, 30);
+    script.read(2, &["0"], 20, 30);
+    script.write(1, "1", 40, 50);
+    script.write(2, "1", 60, 70);
+    let lost = super::lost_updates(&script.history);
+    assert_eq!((lost.count, lost.judged), (1, 2));
+}

@@ -47,7 +47,7 @@ pub(super) fn lost(measured: Measured<'_>) -> Rate {
             let node = lineage.node(write);
             if !node.acked
                 || node.value.is_none()
-                || node.twin
+                || (node.twin && lineage.model == Model::Listed)
                 || (is_open && !replaces_all(history, &history.operations[node.op]))
                 || !measured.has(node.op)
                 || (is_said && !is_update(node.op))
@@ -121,8 +121,7 @@ impl Judge<'_> {
     fn loses(&mut self, write: u32, base: &Base) -> bool {
         let lineage = self.lineage;
         let process = |node: u32| self.history.operations[lineage.node(node).op].process;
-        let update =
-            |node: u32| lineage.node(node).acked && !lineage.node(node).twin && process(node) != process(write);
+        let update = |node: u32| lineage.node(node).acked && process(node) != process(write);
         if lineage.model == Model::Listed {
             let seen = |walker: &mut Walker, node: u32| {
                 base.shown.binary_search(&node).is_ok()
@@ -130,7 +129,8 @@ impl Judge<'_> {
                     || walker.reaches(lineage, &base.shown, node)
                     || lineage.may_be_overwritten(walker, (&base.shown, base.end), node)
             };
-            let mut covered = lineage.covers(write).iter().copied().filter(|node| update(*node));
+            let mut covered =
+                lineage.covers(write).iter().copied().filter(|node| update(*node) && !lineage.node(*node).twin);
             return covered.any(|node| !seen(&mut self.walker, node));
         }
         let newest = base.shown.iter().map(|node| lineage.node(*node).end).max();

@@ -285,3 +285,17 @@ fn staleness_with_covers_is_the_definition() {
     }
     assert!(stale > 3_000 && siblings > 3_000, "{stale} stale, {siblings} siblings");
 }
+
+#[test]
+fn a_missed_write_counts_although_its_value_repeats() {
+    let mut script = Script::new();
+    script.write(1, "yes", 0, 10);
+    script.read(2, &[], 20, 30);
+    script.delete(1, None, 40, 50);
+    script.read(2, &[], 60, 70);
+    script.write(1, "yes", 80, 90);
+    script.read(2, &[], 100, 110);
+    script.read(2, &["yes"], 120, 130);
+    assert_eq!(measured(&script), [(1, 10), (0, 0), (1, 10)]);
+    assert_eq!(check(&script.history)[&None].unjudged, 1);
+}
