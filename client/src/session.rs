@@ -13,7 +13,8 @@
 //! - *Upon a new key beyond [`SESSION_KEYS_MAX`]*: refuse, before anything is sent. Forgetting another key silently
 //!   would break the promise.
 //!
-//! A session can be written down and handed on: a first line with the version, then one line per key, in order.
+//! A session can be handed on as its *token*: one word, which fits a cookie and which all clients and HTTP accept. The
+//! token is `s1.` and these lines in base64url: a first line with the version, then one line per key, in order.
 //!
 //! ```text
 //! quorate-session 1
@@ -26,7 +27,7 @@
 pub(crate) mod barrier;
 
 use std::collections::BTreeMap;
-use std::fmt;
+use std::fmt::{self, Write as _};
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -41,6 +42,9 @@ use crate::kv::context::{from_text, to_text};
 /// Most keys that a session remembers: some ten megabytes at usual sizes.
 pub const SESSION_KEYS_MAX: usize = 65_536;
 
+/// Marks a token, and gives the version of its format.
+const PREFIX: &str = "s1.";
+
 const TITLE: &str = "quorate-session";
 const VERSION: &str = "1";
 
@@ -48,6 +52,8 @@ const VERSION: &str = "1";
 const GONE: &str = "gone";
 
 /// A session, which remembers the state that its operations have seen of each key. Clones are the same session.
+///
+/// `to_string` gives the session's token, and `parse` continues a session from the token of any client, or of HTTP.
 #[derive(Clone, Debug, Default)]
 pub struct Session {
     memory: Arc<Mutex<Memory>>,
@@ -252,16 +258,16 @@ impl Drop for Turn {
 
 impl fmt::Display for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{TITLE} {VERSION}")?;
+        let mut lines = format!("{TITLE} {VERSION}\n");
         for (bucket, keys) in &self.memory.lock().keys {
             for (key, entry) in keys {
                 if let Some(seen) = &entry.seen {
                     let gone = if entry.is_gone { format!(" {GONE}") } else { String::new() };
-                    writeln!(f, "{bucket} {} {}{gone}", to_text(key), to_text(seen.as_bytes()))?;
+                    writeln!(lines, "{bucket} {} {}{gone}", to_text(key), to_text(seen.as_bytes()))?;
                 }
             }
         }
-        Ok(())
+        write!(f, "{PREFIX}{}", to_text(lines.as_bytes()))
     }
 }
 
@@ -269,8 +275,8 @@ impl fmt::Display for Session {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionTextError {
-    /// The first line is not that of a session.
-    #[error("this is no session; its first line would be {TITLE:?} and a version")]
+    /// The text is no token, or a damaged one.
+    #[error("this is no session token, or it is damaged; a token is one word that begins with {PREFIX:?}")]
     NotASession,
     /// A later version of the client wrote the session's text.
     #[error("the session is of version {found:?}, this client reads version {VERSION}")]
@@ -313,6 +319,20 @@ impl FromStr for Session {
     type Err = SessionTextError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let Some(word) = text.strip_prefix(PREFIX) else { return Self::from_lines(text) };
+        let lines = from_text(word).ok().and_then(|bytes| String::from_utf8(bytes.into()).ok());
+        let lines = lines.filter(|lines| lines.ends_with('\n')).ok_or(SessionTextError::NotASession)?;
+        // The reader of a token does not see its lines.
+        Self::from_lines(&lines).map_err(|error| match error {
+            SessionTextError::Damaged { .. } => SessionTextError::NotASession,
+            other => other,
+        })
+    }
+}
+
+impl Session {
+    /// Reads the lines inside a token. The sessions that the last release has stored are such lines too.
+    fn from_lines(text: &str) -> Result<Self, SessionTextError> {
         let mut lines = text.lines();
         match lines.next().and_then(|first| first.split_once(' ')) {
             Some((TITLE, VERSION)) => {}
@@ -374,7 +394,10 @@ mod tests {
     #[tokio::test]
     async fn text_gives_the_same_session_back() {
         let text = session().await.to_string();
-        assert_eq!(text, "quorate-session 1\ncarts Nw eA gone\ndefault YSBiCg eQ\ndefault Y2FydDo3 c2VlbiBzbyBmYXI\n");
+        let lines = "quorate-session 1\ncarts Nw eA gone\ndefault YSBiCg eQ\ndefault Y2FydDo3 c2VlbiBzbyBmYXI\n";
+        assert_eq!(text, format!("s1.{}", to_text(lines.as_bytes())));
+        assert_eq!(lines.parse::<Session>().expect("a stored session").to_string(), text);
+        assert!(text[..text.len() - 4].parse::<Session>().is_err(), "a token that is cut short");
         let again: Session = text.parse().expect("a session");
         assert_eq!((again.to_string(), again.len()), (text, 3));
         let turn = again.turn(&Arc::from("carts"), &Bytes::from_static(b"7")).await.expect("room");

@@ -3,11 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use quorate_client::{Bucket, Session};
-
-/// Marks a token, and gives the version of its format.
-const PREFIX: &str = "s1.";
 
 /// Most keys of a token in a request. Proxies limit a header to a few kilobytes.
 const KEYS_MAX: usize = 32;
@@ -18,7 +14,7 @@ const BYTES_MAX: usize = 3_500;
 /// The bytes of a key's line in a session, beside the key, if the key has few writers.
 const LINE_BYTES: usize = 100;
 
-/// `new`, or the text of a session in base64url.
+/// `new`, or the token of a session.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionToken(pub(crate) Session);
 
@@ -30,7 +26,7 @@ impl SessionToken {
 
     /// Whether the token stays small enough with this further key. A token for one key always does.
     pub(crate) fn has_room_for(&self, key: &[u8]) -> bool {
-        self.0.len() <= 1 || (self.0.to_string().len() + key.escape_ascii().count() + LINE_BYTES) * 4 / 3 <= BYTES_MAX
+        self.0.len() <= 1 || self.0.to_string().len() + (key.escape_ascii().count() + LINE_BYTES) * 4 / 3 <= BYTES_MAX
     }
 }
 
@@ -41,19 +37,17 @@ impl FromStr for SessionToken {
         if text.eq_ignore_ascii_case("new") {
             return Ok(Self(Session::new()));
         }
-        let invalid = "this is no session token: give new, or the token of the last answer";
-        let bytes = text.strip_prefix(PREFIX).and_then(|rest| BASE64_URL_SAFE_NO_PAD.decode(rest).ok());
-        let lines =
-            bytes.and_then(|bytes| String::from_utf8(bytes).ok()).filter(|it| it.ends_with('\n')).ok_or(invalid)?;
-        if lines.lines().count() > 1 + KEYS_MAX {
+        let session: Session =
+            text.parse().map_err(|why| format!("{why}: give new, or the token of the last answer"))?;
+        if session.len() > KEYS_MAX {
             return Err(format!("the session token has more than {KEYS_MAX} keys: keep one token for each key"));
         }
-        lines.parse().map(Self).map_err(|error| format!("{invalid} ({error})"))
+        Ok(Self(session))
     }
 }
 
 impl fmt::Display for SessionToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(self.0.to_string()))
+        self.0.fmt(f)
     }
 }

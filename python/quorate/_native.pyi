@@ -27,7 +27,7 @@ class Token:
 
 @final
 class Session:
-    """What a program has seen of each key. `Session(str(session))` goes on with it, also in another process."""
+    """What a program has seen of each key. `str(session)` is its token, which `Session(token)` continues."""
     def __new__(cls, text: str | None = None) -> Self: ...
     def _bind(self, publisher: object) -> None: ...
     def publish(self, level: Literal["all", "each_quorum"] = "all") -> MaybeAwaited[None]:

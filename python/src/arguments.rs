@@ -162,7 +162,7 @@ impl Token {
     }
 }
 
-/// What a program has seen of each key. `Session(str(session))` goes on with it, also in another process.
+/// What a program has seen of each key. `str(session)` is its token, which `Session(token)` continues.
 #[pyclass(frozen, module = "quorate")]
 pub(crate) struct Session(PerProcess<quorate_client::Session>, Publisher);
 

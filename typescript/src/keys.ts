@@ -46,10 +46,12 @@ export type Cas = { applied: true; token: string } | { applied: false; token: st
 export class Keys<In = Data, Out = string> {
   static {
     const key = { key: data };
-    const token = rule("null, or the token of a linearizable read", (it) => it === null || !text(it));
+    const isToken = (it: unknown) => it === null || (typeof it === "string" && /^\d+(\.\d+){4}$/.test(it));
+    const token = rule("null, or the token of a linearizable read; to expect a value, use putIfEquals", isToken);
     const merge = { ...key, function: callback, "options?": fields({ ...OF_CALL, ...OF_VALUE }) };
     const change = { "options?": fields(OF_CHANGE) };
     const expiring = { "options?": fields({ ...OF_CHANGE, ...OF_EXPIRY }) };
+    const ofComparison = fields({ ...OF_CALL, ...OF_VALUE, level: OF_CHANGE.level });
     const ofCollection = fields(OF_COLLECTION);
     const collection = { ...key, "options?": ofCollection };
     guard(this.prototype, {
@@ -59,6 +61,9 @@ export class Keys<In = Data, Out = string> {
         delete: { ...key, "options?": fields(OF_DELETE) },
         merge,
         update: merge,
+        modify: merge,
+        putIfAbsent: { ...key, value: anything, "options?": fields({ ...OF_CHANGE, ...OF_VALUE }) },
+        putIfEquals: { ...key, expected: anything, value: anything, "options?": ofComparison },
         cas: { ...key, token, value: anything, "options?": fields({ ...OF_CHANGE, ...OF_VALUE }) },
         incr: { ...key, "by?": number, ...expiring },
         append: { ...key, tail: data, ...expiring },
@@ -155,7 +160,48 @@ export class Keys<In = Data, Out = string> {
     }
   }
 
-  /** Compare-and-set: writes only if the key has this token, or with `null` no value. The value `null` deletes. */
+  /**
+   * As `update`, but `change` gets the key's one value, or `undefined` if the key is absent. It throws `Siblings` if
+   * the key has several values and the handle has no resolver.
+   */
+  modify<T extends In>(
+    key: Data,
+    change: (value: Out | undefined) => T | Promise<T>,
+    options: CallOptions & ValueOptions = {},
+  ): Promise<T> {
+    return this.update(key, (_values, read) => change(read.value), options);
+  }
+
+  /** Writes only if the key has no value, and returns whether it has written. Of two rivals, one gets `true`. */
+  async putIfAbsent(key: Data, value: In, options: ChangeOptions & ValueOptions = {}): Promise<boolean> {
+    return (await this.#cas(key, null, this.format.encode(value), options)).applied;
+  }
+
+  /** Writes only if the key has exactly this value, and returns whether it has written. Always linearizable. */
+  async putIfEquals(
+    key: Data,
+    expected: In,
+    value: In,
+    options: Omit<CallOptions, "level"> & ValueOptions = {},
+  ): Promise<boolean> {
+    const end = performance.now() + (options.timeoutMs ?? this.defaults.timeoutMs ?? TIMEOUT_MS);
+    const [wanted, bytes] = [toBase64(this.format.encode(expected)), this.format.encode(value)];
+    const ofRead = Object.fromEntries(Object.entries(options).filter(([name]) => !(name in OF_VALUE)));
+    // The token also changes when a rival writes the same value again.
+    for (let tries = 1; ; tries++) {
+      const { siblings, token } = await this.get(key, { ...ofRead, level: "linearizable" });
+      const [only, ...others] = siblings;
+      if (!only || others.length > 0 || toBase64(only.bytes) !== wanted) return false;
+      if ((await this.#cas(key, token as string, bytes, options).catch(withoutRetry)).applied) return true;
+      if (performance.now() > end) throw outOfTime("putIfEquals", tries, new Conflict("the key has changed"));
+      await sleep(backoffMs(tries), options.signal);
+    }
+  }
+
+  /**
+   * Compare-and-set: writes only if the key has this token, or with `null` no value. The value `null` deletes.
+   * The result is an object, so `if (await cas(..))` holds for the loser too: test `applied`, or use `putIfAbsent`.
+   */
   async cas(
     key: Data,
     token: string | null,
@@ -165,7 +211,10 @@ export class Keys<In = Data, Out = string> {
     if (value === null && (options.ttlMs ?? options.contentType) !== undefined) {
       throw new NotApplied("cas: the value null deletes the key, and takes neither ttlMs nor contentType");
     }
-    const bytes = value === null ? null : this.format.encode(value);
+    return this.#cas(key, token, value === null ? null : this.format.encode(value), options);
+  }
+
+  async #cas(key: Data, token: string | null, bytes: Uint8Array | null, options: WriteOptions): Promise<Cas> {
     const condition = token === null ? { "if-none-match": "*" } : { "if-match": token };
     try {
       const done = await this.#write(key, bytes, { ...options, level: "linearizable" }, condition);

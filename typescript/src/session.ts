@@ -1,9 +1,9 @@
-// Sessions: read-your-writes and monotonic reads, with one token for each key.
+// Sessions: read-your-writes and monotonic reads. A request carries a token of its own key, so that it stays small.
 import { check, fields, guard, isRecord, number, rule } from "./arguments.js";
 import { NotApplied, OutcomeUnknown } from "./errors.js";
 import type { Answer } from "./nodes.js";
 import { signal } from "./options.js";
-import { percentDecoded } from "./read.js";
+import { percentDecoded, percentEncoded, toBytes, toText } from "./read.js";
 import type { Retries } from "./retry.js";
 import { unlessAborted } from "./waiting.js";
 
@@ -13,9 +13,14 @@ const KEYS_MAX = 100_000;
 /** Stands before the token of a key that a transaction has written since. A linearizable read brings it up to date. */
 const BEHIND = "behind:";
 
+/** A token is this prefix and, in base64url, the title and a line `BUCKET KEY CONTEXT` for each key. */
+const PREFIX = "s1.";
+const TITLE = "quorate-session 1";
+const BASE64_URL = { alphabet: "base64url", omitPadding: true } as const;
+
 type Limits = { timeoutMs?: number; signal?: AbortSignal };
 
-/** What a sequence of operations has seen. `new Session(JSON.parse(JSON.stringify(session)))` continues it. */
+/** What a sequence of operations has seen. `new Session(token)` continues the session of any client, or of HTTP. */
 export class Session {
   readonly #tokens: Map<string, string>;
   readonly #running = new Map<string, Promise<unknown>>();
@@ -26,14 +31,34 @@ export class Session {
   static {
     const level = rule('"all" or "each_quorum"', (value) => value === "all" || value === "each_quorum");
     const publish = { "level?": level, "options?": fields({ timeoutMs: number, signal }) };
-    guard(this.prototype, { rejects: { publish } });
+    guard(this.prototype, { rejects: { publish, token: { "options?": publish["options?"] } } });
   }
 
-  constructor(saved: Record<string, string> = {}) {
+  constructor(saved: string | Record<string, string> = {}) {
     const isSaved = (value: unknown) =>
       isRecord(value) && !(value instanceof Session) && Object.values(value).every((it) => typeof it === "string");
-    check("Session", { saved: rule("what toJSON() has returned", isSaved) }, [saved]);
-    this.#tokens = new Map(Object.entries(saved));
+    const isToken = (value: unknown) => typeof value === "string" && linesOf(value) !== undefined;
+    const expected = "the whole token of a session, or what toJSON() has returned";
+    check("Session", { saved: rule(expected, (it) => isToken(it) || isSaved(it)) }, [saved]);
+    const ofLine = (line: string) => {
+      const [bucket, key = ""] = line.split(" ");
+      return [`${bucket}/${percentEncoded(Uint8Array.fromBase64(key, BASE64_URL))}`, tokenOf([line])] as const;
+    };
+    this.#tokens = new Map(typeof saved === "string" ? linesOf(saved)?.map(ofLine) : Object.entries(saved));
+  }
+
+  /**
+   * The session as one word, for a cookie, the header `Quorate-Session`, or another client. It waits for the session's
+   * calls that are under way.
+   */
+  async token(limits: Limits = {}): Promise<string> {
+    const keys = new Set([...this.#tokens.keys(), ...this.#running.keys()]);
+    const current = (key: string) => this.#inTurn(key, () => this.#token(key, limits), limits.signal);
+    const tokens = await Promise.all([...keys].map(current));
+    if (tokens.some((token) => token.startsWith(BEHIND))) {
+      throw new NotApplied("the session must read what a transaction has written: give it to a bucket first");
+    }
+    return tokenOf(tokens.flatMap((token) => linesOf(token) ?? []).sort());
   }
 
   toJSON(): Record<string, string> {
@@ -124,4 +149,17 @@ export class Session {
     this.#running.set(key, running);
     return done;
   }
+}
+
+function tokenOf(lines: string[]): string {
+  return PREFIX + toBytes([TITLE, ...lines, ""].join("\n")).toBase64(BASE64_URL);
+}
+
+/** The lines of a token's keys. None if the text is no token. */
+function linesOf(token: string): string[] | undefined {
+  const word = "(?:[\\w-]{4})*(?:[\\w-]{2,4})";
+  if (!/^s1\.[\w-]+$/.test(token) || (token.length - PREFIX.length) % 4 === 1) return undefined;
+  const [title, ...lines] = toText(Uint8Array.fromBase64(token.slice(PREFIX.length), BASE64_URL)).split("\n");
+  const isLine = new RegExp(`^\\S+ ${word} ${word}( gone)?$`);
+  return title === TITLE && lines.pop() === "" && lines.every((line) => isLine.test(line)) ? lines : undefined;
 }

@@ -9,7 +9,7 @@ use crate::bulk::resume::replace;
 use crate::error::CliError;
 
 /// The size of a session file: enough for the maximum number of keys at the greatest length, with their contexts.
-const MEBIBYTES_MAX: u64 = 128;
+const MEBIBYTES_MAX: u64 = 192;
 
 /// A session and the file it lives in.
 #[derive(Debug)]
