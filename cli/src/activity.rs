@@ -7,6 +7,7 @@ use bytesize::ByteSize;
 use clap::Args;
 use quorate_client::Client;
 use quorate_gateway::activity::{ClusterActivity, NamedKey, NodeActivity};
+use quorate_gateway::staleness::StaleReads;
 use quorate_protocol::api::failure::Micros;
 use serde_json::json;
 
@@ -36,6 +37,9 @@ pub(crate) struct SlowCommand {
 ///
 /// Also those with most siblings. The figures come from samples of recent requests, so a key that nobody uses is not
 /// among them. A key has its name only if you may read it.
+///
+/// The last table says how many reads at `one` and `rXwY` were stale since the nodes started. A read is unverified if
+/// some replica did not answer.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TopCommand {
     /// Show this many keys of each kind.
@@ -86,12 +90,13 @@ pub(crate) async fn slow(command: &SlowCommand, globals: &Globals) -> Result<Exi
 }
 
 pub(crate) async fn top(command: &TopCommand, globals: &Globals) -> Result<Exit, CliError> {
-    let ClusterActivity { hot, contended, large, siblings, nodes, .. } =
+    let ClusterActivity { hot, contended, large, siblings, stale, nodes, .. } =
         gather(&operator(globals).await?, command.limit, Duration::ZERO).await;
     let (exit, outcome) = report_missing(&nodes);
     if globals.output == Output::Json {
         let all = json!({
             "outcome": outcome, "hot": hot, "contended": contended, "large": large, "siblings": siblings,
+            "stale": stale,
         });
         return output::print_json(&all).map(|()| exit);
     }
@@ -107,7 +112,18 @@ pub(crate) async fn top(command: &TopCommand, globals: &Globals) -> Result<Exit,
         keys.iter().for_each(|it| table.row([name(&it.key), figure(it.figure)]));
         if keys.is_empty() { format!("{}: none lately", headings[0]) } else { table.to_string() }
     });
-    output::print(tables.join("\n\n")).map(|()| exit)
+    output::print(format_args!("{}\n\n{}", tables.join("\n\n"), stale_table(&stale))).map(|()| exit)
+}
+
+fn stale_table(all: &[StaleReads]) -> String {
+    let mut table = Columns::new(&["weak reads", "level", "#sampled", "#stale", "#unverified", "#behind, mean"]);
+    for StaleReads { bucket, level, fresh, stale, unverified, behind_micros } in all {
+        let sampled = fresh + stale + unverified;
+        let [stale, unverified] = [stale, unverified].map(|it| format!("{:.1}%", 100.0 * *it as f64 / sampled as f64));
+        let behind = behind_micros.map_or_else(|| "-".to_owned(), |micros| Micros(micros).to_string());
+        table.row([bucket.clone(), level.clone(), sampled.to_string(), stale, unverified, behind]);
+    }
+    if all.is_empty() { "weak reads: none sampled".to_owned() } else { table.to_string() }
 }
 
 async fn gather(client: &Client, limit: NonZeroU32, since: Duration) -> ClusterActivity {

@@ -14,6 +14,7 @@
 
 mod cart;
 mod ladder;
+mod program;
 mod stores;
 mod table;
 
@@ -65,11 +66,16 @@ const DEADLINE_WITH_REGIONS: Duration = Duration::from_secs(2);
 /// Operations of one level that are kept in memory until all is over.
 const OPERATIONS_MAX: f64 = 5_000_000.0;
 const DEFAULT_BUCKET: &str = "default";
+const LEVELS_OF_REGIONS: &str = "one,one+session,within:2s,local_quorum,r2w2,quorum,linearizable";
 /// The name, in messages, of the work that a signal stops.
 const COMPARISON: &str = "the comparison";
 /// The heartbeat interval of the clusters that the command starts. Each heartbeat measures a delay, and predictions
 /// need many measurements.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The options that shape the workload, or choose where it runs.
+const WORKLOAD_OPTIONS: [&str; 9] =
+    ["clients", "keys", "dist", "mix", "blind_updates", "carts", "rate", "against", "store"];
 
 /// Compare levels under the same faults.
 ///
@@ -81,6 +87,9 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 /// Written to the directory: report.html, which opens from disk; report.json; history-LEVEL.jsonl for each, as `quorate
 /// check` reads it.
 ///
+/// With --run, your own program or test suite takes the place of the workload. It runs once for each level, beside a
+/// cluster that gives the oldest answers that the level allows. The table says what each group of its keys needs.
+///
 /// With --store, other stores get the same work and faults. Each is judged only by what it promises.
 ///
 /// With --regions, the clients of each region are measured apart, beside a prediction from the round trips. The
@@ -88,10 +97,20 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 /// --seconds 30 --clients 70 --keys 50 --rate 50 --timeout 2s. ladder.svg shows all levels in one picture.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Compare {
+    /// Run this shell command in place of the workload, with $QUORATE_CLUSTER, $REDIS_URL and $QUORATE_URL set. The
+    /// defaults are then: --levels one,quorum,linearizable --faults none --seconds 600 --out quorate-report
+    #[arg(long, value_name = "COMMAND", conflicts_with_all = WORKLOAD_OPTIONS)]
+    run: Option<String>,
+
+    /// With --run: the keys that match this pattern are one group, as in 'shop:*:cart'; may be given several times
+    /// [default: a key belongs to the group of its text up to the first : or /, or else up to its first digit].
+    #[arg(long, value_name = "PATTERN", requires = "run")]
+    group: Vec<String>,
+
     /// The levels, in order: a level, or READ/WRITE such as one/quorum; `+session` behind either gives each client a
     /// session [default: one,quorum,linearizable].
     #[arg(long, value_delimiter = ',', value_name = "LEVEL,..")]
-    #[arg(default_value_if("regions", IsPresent, "one,one+session,within:2s,local_quorum,r2w2,quorum,linearizable"))]
+    #[arg(default_value_ifs = [("run", IsPresent, None), ("regions", IsPresent, Some(LEVELS_OF_REGIONS))])]
     levels: Option<Vec<Levels>>,
 
     #[command(flatten)]
@@ -101,20 +120,21 @@ pub(crate) struct Compare {
     /// at stated times as in kill:n2@5s-8s or cut:us@5s-15s; or none [default: partition,kill,slow,one-way; without
     /// one-way below 15 seconds, with --carts or with other stores; none if a --store is already running].
     #[arg(long, value_name = "FAULT,..")]
-    #[arg(default_value_if("regions", IsPresent, "cut"))]
+    #[arg(default_value_ifs = [("run", IsPresent, None), ("regions", IsPresent, Some("cut"))])]
     faults: Option<Faults>,
 
     /// Decides operations and faults [default: drawn, and printed].
     #[arg(long)]
     seed: Option<u64>,
 
-    /// How long the clients work, per level.
+    /// How long the clients work, per level; with --run, the time after which the command is killed.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3_600))]
-    #[arg(default_value_if("regions", IsPresent, "30"))]
+    #[arg(default_value_ifs = [("run", IsPresent, "600"), ("regions", IsPresent, "30")])]
     seconds: u64,
 
     /// Where the report and the histories go; made if it is not there.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", required = false, required_unless_present = "run")]
+    #[arg(default_value_if("run", IsPresent, "quorate-report"))]
     out: PathBuf,
 
     /// How many nodes each cluster has.
@@ -288,6 +308,9 @@ pub(crate) async fn run(command: Compare, globals: &Globals) -> Result<Exit, Cli
 }
 
 async fn compare(command: &Compare, globals: &Globals, stop: &CancellationToken) -> Result<Exit, CliError> {
+    if let Some(line) = &command.run {
+        return program::compare(command, line, globals.output, stop).await;
+    }
     let started = SystemTime::now();
     let seed = command.seed.unwrap_or_else(rand::random);
     let place = command.place()?;

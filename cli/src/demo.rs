@@ -24,6 +24,7 @@ mod input;
 mod members;
 mod regions;
 mod shell;
+mod traps;
 mod view;
 
 use std::path::{Path, PathBuf};
@@ -36,7 +37,6 @@ use input::{Input, InputError, Line, PROMPT};
 use quorate_client::Region;
 use quorate_lab::cluster::{Cluster, ClusterError, ClusterSpec, Dir, Doors, Node, Ports, Stranger, kept};
 use quorate_lab::stop::StopSignals;
-use quorate_protocol::Defect;
 use serde::Serialize;
 use shell::{Reply, Shell};
 
@@ -48,7 +48,10 @@ use crate::server::planted::Planted;
 use crate::{output, process};
 
 /// The first of the ports that commands look at when they are told no cluster.
-const PORT_BASE: u16 = 7400;
+pub(crate) const PORT_BASE: u16 = 7400;
+/// The time after which a write of a worst-case cluster reaches all replicas: longer than a test takes from a write to
+/// its read, and short enough for a program that polls.
+pub(crate) const WORST_CASE_LAG: Duration = Duration::from_secs(2);
 /// How often nodes are looked at that nobody asks anything.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
@@ -79,6 +82,11 @@ pub(crate) struct Demo {
     /// A setting for every node, as `server` takes it; may be given several times.
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
+
+    /// Give the oldest answer that each level allows. A write reaches only the replicas that its level needs, and the
+    /// others 2 to 4 seconds later, or upon `sync`.
+    #[arg(long)]
+    worst_case: bool,
 
     /// Run without a prompt until SIGTERM or Ctrl-C.
     #[arg(long)]
@@ -202,6 +210,7 @@ impl Demo {
             ports: Ports::PreferredBase(PORT_BASE),
             doors: true,
             enable_faults: true,
+            worst_case_lag: self.worst_case.then_some(WORST_CASE_LAG),
             bug: self.planted.bug(),
             replicas: self.replicas.or(kept.as_ref().map(|facts| facts.replicas)),
             partitions: kept.as_ref().and_then(|facts| facts.partitions),
@@ -257,6 +266,7 @@ fn block(cluster: &Cluster, binary: &Path) -> String {
     let bug = cluster.spec().bug.map_or_else(String::new, |bug| {
         format!("# Its nodes have the planted bug {bug}: they break their promises on purpose.\n")
     });
+    let worst = cluster.spec().worst_case_lag.map_or("", |_| "# Its reads are as stale as their levels allow.\n");
     let count = match cluster.nodes().len() {
         1 => "1 node".to_owned(),
         count => format!("{count} nodes"),
@@ -277,7 +287,7 @@ fn block(cluster: &Cluster, binary: &Path) -> String {
         "{console}\
          # A cluster of {count}; its data are in {dir}, {place}.\n\
          {nodes}\n\
-         {bug}\
+         {bug}{worst}\
          {export}\n\
          {binary} put cart:7 milk --level quorum\n\
          {binary} get cart:7 --explain\n\
@@ -303,7 +313,7 @@ async fn watch(cluster: &mut Cluster, binary: &Path, stop: &mut StopSignals) {
                 if let ClusterError::Exited { node, .. } = error
                     && let Ok(node) = cluster.node(node)
                 {
-                    output::note(format_args!("start it again:\n{}", start_again(node, binary, cluster.spec().bug)));
+                    output::note(format_args!("start it again:\n{}", start_again(node, binary, cluster.spec())));
                 }
             },
         }
@@ -311,10 +321,11 @@ async fn watch(cluster: &mut Cluster, binary: &Path, stop: &mut StopSignals) {
 }
 
 /// The command that starts a node of the cluster again, in a terminal of its own.
-fn start_again(node: &Node, binary: &Path, bug: Option<Defect>) -> String {
-    let bug = bug.map_or_else(String::new, |bug| format!(" --bug {bug}"));
+fn start_again(node: &Node, binary: &Path, spec: &ClusterSpec) -> String {
+    let bug = spec.bug.map_or_else(String::new, |bug| format!(" --bug {bug}"));
+    let worst = spec.worst_case_lag.map_or_else(String::new, |lag| format!(" --worst-case {lag:?}"));
     format!(
-        "{} server --config {} --enable-faults{bug}",
+        "{} server --config {} --enable-faults{worst}{bug}",
         quoted(&binary.to_string_lossy()),
         quoted(&node.config().to_string_lossy())
     )

@@ -109,14 +109,18 @@ struct SyncedNode {
 
 /// Shows how many nodes are done, and how many records they have pulled meanwhile.
 struct Progress {
-    display: Display,
+    display: Option<Display>,
     /// Each node's count of pulled records, at its first answer and at its last.
     pulled: BTreeMap<NodeId, (u64, u64)>,
 }
 
 impl Progress {
-    fn new(nodes: usize) -> Self {
-        Self { display: Display::new("nodes are done", Some(nodes as u64)), pulled: BTreeMap::new() }
+    fn new(nodes: usize, is_shown: bool) -> Self {
+        Self { display: is_shown.then(|| Display::new("nodes are done", Some(nodes as u64))), pulled: BTreeMap::new() }
+    }
+
+    fn note(&self, text: std::fmt::Arguments<'_>) {
+        self.display.iter().for_each(|display| display.note(text));
     }
 
     fn show<'a>(&mut self, done: usize, answers: impl Iterator<Item = &'a Status>) {
@@ -125,7 +129,8 @@ impl Progress {
             self.pulled.entry(status.node).or_insert((pulled, pulled)).1 = pulled;
         }
         let taken = self.pulled.values().map(|(first, last)| last.saturating_sub(*first)).sum();
-        self.display.at(done as u64, &format!("{} taken", output::Count(taken, "record")));
+        let taken = format!("{} taken", output::Count(taken, "record"));
+        self.display.iter_mut().for_each(|display| display.at(done as u64, &taken));
     }
 }
 
@@ -135,63 +140,7 @@ impl Progress {
 /// Exit 6 if no node answers, or damage cannot heal; [`CliError::Stdout`].
 pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
     let client = operator(globals).await?;
-    let begun = Instant::now();
-    let all: Vec<NodeId> = client.topology().addresses.iter().map(|(node, _)| *node).collect();
-    let mut synced = BTreeMap::new();
-    let mut down: Vec<NodeId> = Vec::new();
-    let (mut damaged, mut blocked) = (BTreeSet::new(), BTreeSet::new());
-    let mut unasked = job.ask_all(&client, &all).await?;
-    let (mut progress, mut damage) = (Progress::new(all.len()), DamageWatch::new());
-    while synced.len() + down.len() < all.len() {
-        damage.check(&client).await?;
-        let waiting: Vec<NodeId> =
-            all.iter().copied().filter(|node| !synced.contains_key(node) && !down.contains(node)).collect();
-        let polled = begun.elapsed();
-        let answers = join_all(waiting.iter().map(|node| client.status_of(*node))).await;
-        let times = (polled, begun.elapsed());
-        progress.show(synced.len() + down.len(), answers.iter().flatten());
-        for (node, answer) in waiting.into_iter().zip(answers) {
-            match answer {
-                Err(_) => {
-                    progress.display.note(format_args!("{node} does not answer: {}", job.later()));
-                    down.push(node);
-                }
-                // The node has started since the first request.
-                Ok(_) if unasked.contains(&node) && job.ask(&client, node).await.is_ok() => {
-                    unasked.retain(|it| *it != node)
-                }
-                Ok(status) if job.is_done(&status, &all, &down, times) => {
-                    let took = begun.elapsed();
-                    progress.display.note(format_args!("{node} {} after {:.1} s", job.done(), took.as_secs_f64()));
-                    synced.insert(node, took);
-                }
-                Ok(status) => {
-                    let is_cut_off =
-                        |peer: &&PeerStatus| !peer.up && all.contains(&peer.node) && !down.contains(&peer.node);
-                    if let Some(peer) = status.peers.iter().find(is_cut_off).filter(|_| job == Job::Sync) {
-                        // The node syncs by itself as soon as it reaches the peer.
-                        if polled > POLL_EVERY && blocked.insert(node) {
-                            progress
-                                .display
-                                .note(format_args!("{node} waits for {}, which it does not reach", peer.node));
-                        }
-                    } else if job == Job::Sync {
-                        // A sync that began right at the start may seem too old, and the next is not due soon.
-                        let _unanswered = job.ask(&client, node).await;
-                    }
-                    for file in status.damaged_files.into_iter().filter(|_| job == Job::Scrub) {
-                        if damaged.insert((node, file.clone())) {
-                            progress.display.note(format_args!(
-                                "{node}: {file} is damaged; what it held is taken from the other replicas"
-                            ));
-                        }
-                    }
-                }
-            }
-        }
-        sleep(POLL_EVERY).await;
-    }
-    progress.display.end();
+    let Done { synced, down, damage } = until_done(job, &client, true).await?;
     if job == Job::Scrub && down.is_empty() {
         until_refilled(&client, damage).await?;
     }
@@ -202,6 +151,74 @@ pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
         output::print_json(&SyncFields { outcome: "ok", nodes: nodes.collect(), down })?;
     }
     Ok(Exit::Ok)
+}
+
+/// The nodes at the end of a job.
+pub(crate) struct Done {
+    /// The nodes that have done the job, each with the time that it took.
+    synced: BTreeMap<NodeId, Duration>,
+    down: Vec<NodeId>,
+    damage: DamageWatch,
+}
+
+/// Asks all nodes for a job, and waits until those that answer have done it. With `is_shown`, stderr gets the progress.
+pub(crate) async fn until_done(job: Job, client: &Client, is_shown: bool) -> Result<Done, CliError> {
+    let begun = Instant::now();
+    let all: Vec<NodeId> = client.topology().addresses.iter().map(|(node, _)| *node).collect();
+    let mut synced = BTreeMap::new();
+    let mut down: Vec<NodeId> = Vec::new();
+    let (mut damaged, mut blocked) = (BTreeSet::new(), BTreeSet::new());
+    let mut unasked = job.ask_all(client, &all).await?;
+    let (mut progress, mut damage) = (Progress::new(all.len(), is_shown), DamageWatch::new());
+    while synced.len() + down.len() < all.len() {
+        damage.check(client).await?;
+        let waiting: Vec<NodeId> =
+            all.iter().copied().filter(|node| !synced.contains_key(node) && !down.contains(node)).collect();
+        let polled = begun.elapsed();
+        let answers = join_all(waiting.iter().map(|node| client.status_of(*node))).await;
+        let times = (polled, begun.elapsed());
+        progress.show(synced.len() + down.len(), answers.iter().flatten());
+        for (node, answer) in waiting.into_iter().zip(answers) {
+            match answer {
+                Err(_) => {
+                    progress.note(format_args!("{node} does not answer: {}", job.later()));
+                    down.push(node);
+                }
+                // The node has started since the first request.
+                Ok(_) if unasked.contains(&node) && job.ask(client, node).await.is_ok() => {
+                    unasked.retain(|it| *it != node)
+                }
+                Ok(status) if job.is_done(&status, &all, &down, times) => {
+                    let took = begun.elapsed();
+                    progress.note(format_args!("{node} {} after {:.1} s", job.done(), took.as_secs_f64()));
+                    synced.insert(node, took);
+                }
+                Ok(status) => {
+                    let is_cut_off =
+                        |peer: &&PeerStatus| !peer.up && all.contains(&peer.node) && !down.contains(&peer.node);
+                    if let Some(peer) = status.peers.iter().find(is_cut_off).filter(|_| job == Job::Sync) {
+                        // The node syncs by itself as soon as it reaches the peer.
+                        if polled > POLL_EVERY && blocked.insert(node) {
+                            progress.note(format_args!("{node} waits for {}, which it does not reach", peer.node));
+                        }
+                    } else if job == Job::Sync {
+                        // A sync that began right at the start may seem too old, and the next is not due soon.
+                        let _unanswered = job.ask(client, node).await;
+                    }
+                    for file in status.damaged_files.into_iter().filter(|_| job == Job::Scrub) {
+                        if damaged.insert((node, file.clone())) {
+                            progress.note(format_args!(
+                                "{node}: {file} is damaged; what it held is taken from the other replicas"
+                            ));
+                        }
+                    }
+                }
+            }
+        }
+        sleep(POLL_EVERY).await;
+    }
+    progress.display.into_iter().for_each(Display::end);
+    Ok(Done { synced, down, damage })
 }
 
 /// Waits until all nodes have restored what damaged files held. Only then is damage on another node safe.

@@ -97,6 +97,14 @@ pub(crate) struct Server {
     #[arg(long, hide = true, requires = "enable_faults", value_name = "JSON", value_parser = faults)]
     initial_faults: Option<Faults>,
 
+    /// Give the oldest answers that each level allows, until writes are this old.
+    #[arg(long, hide = true, requires = "enable_faults", value_name = "LAG", value_parser = humantime::parse_duration)]
+    worst_case: Option<std::time::Duration>,
+
+    /// Record the keys and versions of all requests, in a new file in this directory.
+    #[arg(long, hide = true, requires = "enable_faults", value_name = "DIR")]
+    record: Option<std::path::PathBuf>,
+
     /// Stop when stdin ends.
     #[arg(long, hide = true)]
     exit_with_stdin: bool,
@@ -225,8 +233,6 @@ async fn serve(config: Config, command: &Server, set_filter: SetFilter) -> Resul
             node::confirm()?;
         }
     }
-    let initial_faults = command.initial_faults.clone().unwrap_or_default();
-    let (init, enable_faults, defect) = (command.init, command.enable_faults, command.planted.bug());
     let join = command.seed(&config);
     let explains = command.is_standalone() && config.log.format == LogFormat::Text;
     if explains && let (Some(seed), None) = (&join, &command.join) {
@@ -240,9 +246,7 @@ async fn serve(config: Config, command: &Server, set_filter: SetFilter) -> Resul
     let listeners = quorate_gateway::Listeners::bind(&config, &quorate_rpc::net::Tcp).await.inspect_err(advise)?;
     let doors = listeners.addresses();
     let auto = command.bootstraps(&config);
-    let founds = command.is_standalone();
-    let options =
-        quorate_server::ServeOptions { init, auto, founds, join, enable_faults, initial_faults, defect, doors };
+    let options = quorate_server::ServeOptions { auto, join, doors, ..command.options() };
     let mut shutdown = pin!(shutdown(command.exit_with_stdin).map_err(no_signals)?);
     let start = quorate_server::start(quorate_server::Surroundings::default(), config.clone(), options);
     let node = tokio::select! {
@@ -280,6 +284,22 @@ async fn while_waiting(mut shutdown: impl Future<Output = ()> + Unpin, listeners
         tokio::select! {
             () = shutdown => {}
             () = turn_away => {}
+        }
+    }
+}
+
+impl Server {
+    /// The options that follow from the command line alone.
+    fn options(&self) -> quorate_server::ServeOptions {
+        quorate_server::ServeOptions {
+            init: self.init,
+            founds: self.is_standalone(),
+            enable_faults: self.enable_faults,
+            initial_faults: self.initial_faults.clone().unwrap_or_default(),
+            worst_case_lag: self.worst_case,
+            recording: self.record.clone(),
+            defect: self.planted.bug(),
+            ..Default::default()
         }
     }
 }

@@ -16,7 +16,7 @@
 
 mod canvas;
 mod judgement;
-mod page;
+pub(crate) mod page;
 mod summary;
 mod timeline;
 mod words;

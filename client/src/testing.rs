@@ -32,7 +32,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 
 use self::demo::Demo;
-use crate::{Client, ClientBuilder, ConnectError};
+use crate::{Bucket, Client, ClientBuilder, ConnectError};
 
 /// A test cluster of nodes `n1`, `n2` and so on, with their data in a temporary directory. Tasks can share a cluster in
 /// an `Arc`.
@@ -107,6 +107,12 @@ impl ClusterBuilder {
         self
     }
 
+    /// Makes the nodes give the oldest answer that each level allows, so that a read that can be stale is stale. A
+    /// write reaches the replicas that its level does not need after two seconds or more, or upon [`Cluster::sync`].
+    pub fn worst_case(self) -> Self {
+        self.options(["--worst-case"])
+    }
+
     /// Sets the path of the `quorate` binary. The default is the value of the variable `QUORATE`, or else `quorate` on
     /// `PATH`.
     pub fn binary(mut self, path: impl Into<PathBuf>) -> Self {
@@ -163,6 +169,16 @@ impl Cluster {
         self.client_builder().connect().await
     }
 
+    /// The default bucket of a new client that asks only this node, as a program beside that node would.
+    ///
+    /// # Errors
+    /// There is no such node, or no node answers.
+    pub async fn client_at(&self, node: &str) -> Result<Bucket, ClusterError> {
+        let refused = |answer| ClusterError::Refused { command: format!("client_at {node}"), answer };
+        let id = self.ports(node).and_then(|_| node.parse().ok()).ok_or_else(|| refused("no such node".into()))?;
+        Ok(self.client().await.map_err(|error| refused(error.to_string()))?.default_bucket().via(id))
+    }
+
     /// The settings of a new client, with the seeds of this cluster.
     #[must_use]
     pub fn client_builder(&self) -> ClientBuilder {
@@ -199,9 +215,34 @@ impl Cluster {
         self.prompt(&format!("slow {node} {}ms", delay.as_millis())).await.map(drop)
     }
 
-    /// Ends all partitions and delays.
+    /// Applies the next write of a key with this prefix, and loses its answer: the write's outcome is unknown.
+    pub async fn lose_answer(&self, prefix: &str) -> Result<(), ClusterError> {
+        self.prompt(&format!("lose {}", quoted(prefix))).await.map(drop)
+    }
+
+    /// Holds back the next write of a key with this prefix, until [`Cluster::release`]. Later writes overtake it.
+    pub async fn hold_write(&self, prefix: &str) -> Result<(), ClusterError> {
+        self.prompt(&format!("hold {}", quoted(prefix))).await.map(drop)
+    }
+
+    /// Waits until a write is held, at most ten seconds.
+    pub async fn wait_until_held(&self) -> Result<(), ClusterError> {
+        self.prompt("held").await.map(drop)
+    }
+
+    /// Lets the held writes go on.
+    pub async fn release(&self) -> Result<(), ClusterError> {
+        self.prompt("release").await.map(drop)
+    }
+
+    /// Ends all partitions and delays, and releases the held writes.
     pub async fn heal(&self) -> Result<(), ClusterError> {
         self.prompt("heal").await.map(drop)
+    }
+
+    /// Brings every acknowledged write to all its replicas that run.
+    pub async fn sync(&self) -> Result<(), ClusterError> {
+        self.prompt("sync").await.map(drop)
     }
 
     /// Types any command of the demo's prompt, such as `skew n2 +3s`, and returns the answer. Commands run one after
@@ -237,6 +278,11 @@ impl Cluster {
     pub async fn close(self) {
         self.demo.close().await;
     }
+}
+
+/// A text as one word of the demo's prompt.
+fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "'\"'\"'"))
 }
 
 /// A command that does not get the address or the login of another cluster from the environment.

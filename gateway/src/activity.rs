@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use quorate_client::{Client, NodeId};
 use quorate_rpc::activity::{Activity, ShownKey, SlowRequest};
 use serde::Serialize;
@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use utoipa::ToSchema;
 
 use crate::http::text_or_base64;
+use crate::staleness::{StaleReads, stale_reads};
 
 /// A disk is slow from this many microseconds on, if it takes several times as long as most others.
 const SLOW_DISK_MIN: u64 = 10_000;
@@ -29,6 +30,8 @@ pub struct ClusterActivity {
     pub large: Vec<TopKey>,
     /// By their number of siblings.
     pub siblings: Vec<TopKey>,
+    /// How many of the sampled weak reads were stale.
+    pub stale: Vec<StaleReads>,
     /// Each member.
     pub nodes: Vec<NodeActivity>,
 }
@@ -109,7 +112,10 @@ impl ClusterActivity {
         };
         let (ids, mut slow, mut tops, mut nodes) =
             (client.nodes(), Vec::new(), <[Vec<TopKey>; 4]>::default(), Vec::new());
-        for (node, answer) in ids.iter().zip(join_all(ids.iter().map(|node| ask(*node))).await) {
+        let metrics = join_all(ids.iter().map(|node| timeout(within, client.metrics_of(*node))));
+        let (answers, metrics) = join(join_all(ids.iter().map(|node| ask(*node))), metrics).await;
+        let stale = stale_reads(metrics.iter().flatten().flatten().map(String::as_str));
+        for (node, answer) in ids.iter().zip(answers) {
             let error: Option<String> = answer.as_ref().err().cloned();
             let it @ Activity { slow_after: slow_after_micros, sync_micros, read_micros, .. } =
                 answer.unwrap_or_default();
@@ -135,7 +141,7 @@ impl ClusterActivity {
             top.truncate(limit);
             top
         });
-        Self { slow, hot, contended, large, siblings, nodes }
+        Self { slow, hot, contended, large, siblings, stale, nodes }
     }
 }
 

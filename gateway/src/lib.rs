@@ -29,7 +29,9 @@ pub mod paging;
 mod redis;
 mod region_links;
 mod safety;
+mod sample;
 mod session_token;
+pub mod staleness;
 
 use std::time::Duration;
 
@@ -42,7 +44,7 @@ use quorate_server::{Running, ServeError};
 
 pub use harness::{Bug, Harness, Threads};
 pub use http::{compact, read_any_request};
-pub use redis::{CallError, Said, call, is_collection_command, run_any_commands};
+pub use redis::{CallError, Said, call, glob_matches, is_collection_command, run_any_commands};
 pub use region_links::{RegionLink, region_links};
 pub use safety::SafetyFields;
 

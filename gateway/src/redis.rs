@@ -17,5 +17,6 @@ pub(crate) use commands::call::{Call, command_of, edit_of, preview};
 pub use commands::call::{CallError, Said, call, is_collection_command};
 pub use commands::data::streams::{stream_entry, stream_head};
 pub(crate) use engine::Gateway;
+pub use resp::glob::matches as glob_matches;
 pub use server::fuzz::run_any_commands;
 pub(crate) use server::serve;

@@ -44,6 +44,7 @@ mod process;
 mod regions;
 mod sides;
 mod spec;
+mod traps;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -490,7 +491,8 @@ impl Cluster {
             faults.heal();
             Ok(())
         })
-        .await
+        .await?;
+        self.release().await
     }
 
     /// Stops all nodes, by SIGTERM as far as they obey within a few seconds, and removes a temporary directory. If
@@ -566,6 +568,8 @@ impl Cluster {
             settings: &spec.settings,
             enable_faults: spec.enable_faults,
             faults: &faults,
+            worst_case_lag: spec.worst_case_lag,
+            recordings: spec.recordings.as_deref(),
             bug: spec.bug,
             init,
             join,

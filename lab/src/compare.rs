@@ -26,6 +26,7 @@
 //! | one level from start to end | `trial.rs` |
 //! | on Quorate; on other stores | `run.rs`; `store.rs` |
 //! | other work: shopping carts | `cart.rs` |
+//! | a user's own program, judged by what the nodes record | `program.rs` |
 //! | the report as a page that opens from disk | `page.rs` |
 
 pub mod cart;
@@ -36,6 +37,7 @@ mod meters;
 mod note;
 pub mod page;
 mod plan;
+pub mod program;
 mod progress;
 mod run;
 pub mod schedule;

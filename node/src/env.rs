@@ -14,6 +14,7 @@ use quorate_anti_entropy::tombstones::{PartId, Purge, Purged};
 use quorate_anti_entropy::{Difference, Found, Hint, HintLoad, Removed};
 use quorate_protocol::api::failure::{Failure, Receipt};
 use quorate_protocol::api::message::{WriteReply, WriteRequest};
+use quorate_protocol::api::recording::Recorded;
 use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::machine::Input;
@@ -399,6 +400,10 @@ pub enum Event<'a, T> {
     Scanned(Level, usize),
     /// A linearizable write has left a collection of this many bytes.
     Collection(usize),
+    /// A weak read of this bucket was compared with all replicas.
+    Compared(BucketId, Level, Freshness),
+    /// A write or a scan has succeeded, at this keyspace and key, on a node that [records](crate::Settings::records).
+    Recorded(BucketId, &'a [u8], Recorded),
     /// An operation of the coordinator takes a step.
     Operation(&'a mut Task<T>, Step<'a>),
 
@@ -438,6 +443,17 @@ pub enum Event<'a, T> {
     Finished,
     /// Recovery polls the keys of a transaction that its coordinator has not ended.
     Resolving,
+}
+
+/// Whether a read has missed a write that began before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    /// No replica had such a write.
+    Fresh,
+    /// The first write that the read missed had begun this many milliseconds earlier, if that is known.
+    Stale(Option<u64>),
+    /// A replica that did not answer may have such a write.
+    Unverified,
 }
 
 /// A step of one operation. The [`Proposer`] is given if the operation is a proposer.

@@ -43,6 +43,7 @@ use crate::replica::loading::Loads;
 use crate::replica::metadata::NodeRecord;
 use crate::replica::storage::Storage;
 use crate::replica::undecided::Undecided;
+use crate::replica::worst_case::Recent;
 use crate::snapshot::Snapshots;
 use crate::task::{ClientLoad, Signal, lock, update};
 use crate::transaction::recovery::Transactions;
@@ -80,6 +81,7 @@ pub struct Node<E: Env> {
     pub(crate) provisional_epochs: ProvisionalEpochs,
     pub(crate) announcements: Announcements,
     undecided: Undecided,
+    pub(crate) recent: Recent,
 
     logins: Mutex<Logins>,
     /// The client requests in flight.
@@ -149,6 +151,10 @@ pub struct Settings {
     pub fallback_keys_max: usize,
     /// The number of shards, each with a lock, over which the coordinator spreads its operations; a power of two.
     pub shards: usize,
+    /// The lag in microseconds, if the node plays the [worst case](crate::replica::worst_case).
+    pub worst_case_lag: Option<u64>,
+    /// Whether the node reports [`Event::Recorded`].
+    pub records: bool,
     /// Overrides of key placement and bucket settings. Only the simulator sets them.
     pub overrides: Option<Arc<Overrides>>,
 }
@@ -254,6 +260,7 @@ impl<E: Env> Node<E> {
             epoch_floor: boot.epoch_floor,
             announcements,
             undecided: Undecided::default(),
+            recent: Recent::default(),
             in_flight: InFlight::new(settings.requests_max),
             memory: Budget::new(settings.request_memory),
             meters: Mutex::default(),

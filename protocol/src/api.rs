@@ -8,6 +8,7 @@ pub mod media_type;
 pub mod message;
 pub mod outcome;
 pub mod range;
+pub mod recording;
 pub mod since;
 pub mod snapshot;
 pub mod staleness;

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import shlex
 import shutil
 import subprocess
 import tempfile
@@ -20,9 +21,11 @@ class Cluster:
 
     `options` go to `quorate demo`, as in `Cluster("--nodes", "5")`. The binary is `binary`, or else what the variable
     QUORATE names, or else `quorate` on PATH. The nodes end with `close`, with the `with` block, or with this process.
+
+    With `worst_case`, the nodes give the oldest answer that each level allows, so a read that can be stale is stale.
     """
 
-    def __init__(self, *options: str, binary: str | os.PathLike[str] | None = None) -> None:
+    def __init__(self, *options: str, binary: str | os.PathLike[str] | None = None, worst_case: bool = False) -> None:
         name = os.fspath(binary or os.environ.get("QUORATE") or "quorate")
         if (path := shutil.which(name)) is None:
             raise ClusterError(f"the binary {name!r} was not found: put `quorate` on PATH, or its path into QUORATE")
@@ -31,7 +34,7 @@ class Cluster:
         self._environment = {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
         self._log = tempfile.TemporaryFile("w+")
         self._process = subprocess.Popen(
-            [path, "demo", "--output", "json", *options],
+            [path, "demo", "--output", "json", *options, *(["--worst-case"] if worst_case else [])],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self._log,
@@ -62,6 +65,12 @@ class Cluster:
         """A new client, with the options of `Client`."""
         return Client(self.seeds, **options)
 
+    def client_at(self, node: str, **options: Any) -> Client:
+        """A new client that asks only this node, as a program beside that node would."""
+        if node not in self.ports:
+            raise ClusterError(f"there is no node {node}")
+        return self.client(**options).using(via=node)
+
     def async_client(self, **options: Any) -> AsyncClient:
         """The same for asyncio."""
         return AsyncClient(self.seeds, **options)
@@ -90,9 +99,29 @@ class Cluster:
         """Delays a node's messages to other nodes."""
         self.prompt(f"slow {node} {round(seconds * 1000)}ms")
 
+    def lose_answer(self, prefix: str) -> None:
+        """Applies the next write of a key with this prefix, and loses its answer: the write raises `OutcomeUnknown`."""
+        self.prompt(f"lose {shlex.quote(prefix)}")
+
+    def hold_write(self, prefix: str) -> None:
+        """Holds back the next write of a key with this prefix, until `release`. Later writes overtake it."""
+        self.prompt(f"hold {shlex.quote(prefix)}")
+
+    def wait_until_held(self) -> None:
+        """Waits until a write is held, at most ten seconds."""
+        self.prompt("held")
+
+    def release(self) -> None:
+        """Lets the held writes go on."""
+        self.prompt("release")
+
     def heal(self) -> None:
-        """Ends all partitions and delays."""
+        """Ends all partitions and delays, and releases the held writes."""
         self.prompt("heal")
+
+    def sync(self) -> None:
+        """Brings every acknowledged write to all its replicas that run."""
+        self.prompt("sync")
 
     def prompt(self, line: str) -> str:
         """Types any command of the demo's prompt, such as `skew n2 +3s`, and returns the answer."""

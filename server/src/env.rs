@@ -23,6 +23,7 @@ use crate::metrics::events::Trace;
 use crate::monitor::Monitor;
 use crate::net::links::{self, Links, Queued, ReplyTo};
 use crate::node::Server;
+use crate::recorder::Recorder;
 use crate::store::SharedStore;
 use crate::trace::{Kind, Tracer};
 use crate::wire::{PeerRequest, PeerResponse};
@@ -32,6 +33,7 @@ pub(crate) struct TokioEnv {
     pub(crate) me: NodeId,
     pub(crate) monitor: Monitor,
     pub(crate) tracer: Tracer,
+    pub(crate) recorder: Option<Recorder>,
     pub(crate) clock: clock::Clock,
     pub(crate) metrics: Arc<Metrics>,
     /// Work after an answer: late acknowledgements, hints, repairs. The process waits for it before it stops.
@@ -41,9 +43,15 @@ pub(crate) struct TokioEnv {
 }
 
 impl TokioEnv {
-    pub(crate) fn new(me: NodeId, clock: clock::Clock, links: Arc<Links>, metrics: Arc<Metrics>) -> Self {
-        let (monitor, tracer) = Default::default();
-        Self { me, monitor, tracer, clock, metrics, background: TaskTracker::new(), links, server: OnceLock::new() }
+    pub(crate) fn new(
+        me: NodeId,
+        clock: clock::Clock,
+        links: Arc<Links>,
+        metrics: Arc<Metrics>,
+        recorder: Option<Recorder>,
+    ) -> Self {
+        let (monitor, tracer, background, server) = Default::default();
+        Self { me, monitor, tracer, recorder, clock, metrics, background, links, server }
     }
 
     /// Names the server that owns the node, before anything runs.

@@ -19,6 +19,7 @@ mod metrics;
 mod monitor;
 mod net;
 mod node;
+mod recorder;
 mod running;
 mod seldom;
 mod server;

@@ -24,6 +24,7 @@ use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::collection::query::{Answer, Step};
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::api::message::{CountReply, Sibling};
+use quorate_protocol::api::recording::Recorded;
 use quorate_protocol::membership::layout::{Layout, LayoutChange, Regions};
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::quorum::level::InvalidLevel;
@@ -214,6 +215,17 @@ impl LocalNode {
     /// Empties the slow log. The caller checks rights.
     pub fn reset_slow_log(&self) {
         self.0.server.node.env.monitor.slow.lock().clear();
+    }
+
+    /// Whether the node makes a [recording](quorate_protocol::api::recording).
+    #[inline]
+    pub fn records(&self) -> bool {
+        self.0.server.node.env.recorder.is_some()
+    }
+
+    /// Adds an event to the node's recording.
+    pub fn record(&self, bucket: BucketId, key: &[u8], event: Recorded) {
+        self.0.server.node.env.record(self.layout().keyspace(bucket).unwrap_or(bucket), key, || event);
     }
 
     /// Returns whether the node has a collector of traces.

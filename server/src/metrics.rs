@@ -18,6 +18,7 @@ pub(crate) mod redis;
 mod repair;
 pub(crate) mod safety;
 mod series;
+mod staleness;
 pub(crate) mod times;
 
 use std::collections::BTreeSet;
@@ -59,6 +60,7 @@ const ROUND_BOUNDS: [f64; 7] = [0.0, 1.0, 2.0, 3.0, 5.0, 8.0, 16.0];
 #[derive(Debug)]
 pub(crate) struct Metrics {
     pub(crate) monitor: monitor::MonitorMetrics,
+    pub(crate) staleness: staleness::StalenessMetrics,
     registry: Registry,
     durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
     requests: Family<RequestLabels, Counter>,
@@ -140,6 +142,7 @@ impl Metrics {
     pub(crate) fn new(levels: impl Iterator<Item = Level>, commit_durations: Histogram) -> Self {
         let mut metrics = Self {
             monitor: Default::default(),
+            staleness: Default::default(),
             registry: Registry::with_prefix("quorate"),
             durations: Family::new_with_constructor(|| Histogram::new(DURATION_BOUNDS)),
             requests: Family::default(),

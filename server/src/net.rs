@@ -10,6 +10,7 @@ pub(crate) mod http;
 mod kv;
 pub(crate) mod links;
 mod peer;
+pub(crate) mod traps;
 mod unsent;
 
 pub(crate) use admin::AdminService;

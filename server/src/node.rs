@@ -35,6 +35,7 @@ use crate::metrics::Metrics;
 use crate::metrics::progress::Healing;
 use crate::net::faults::FaultTable;
 use crate::net::links::Links;
+use crate::net::traps::Traps;
 use crate::seldom::Seldom;
 use crate::store::Store;
 
@@ -70,6 +71,7 @@ pub(crate) struct Server {
     pub(crate) doors: Doors,
     pub(crate) links: Arc<Links>,
     pub(crate) faults: FaultTable,
+    pub(crate) traps: Traps,
     /// The open files that the node claimed at its start.
     pub(crate) shares: Shares,
     pub(crate) faults_enabled: bool,

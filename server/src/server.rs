@@ -7,6 +7,7 @@
 //!   period, and close the store cleanly.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
@@ -52,6 +53,7 @@ use crate::net::faults::FaultTable;
 use crate::net::links::Links;
 use crate::net::{accept, http};
 use crate::node::{Inspections, JOURNAL_MIN, Server};
+use crate::recorder::Recorder;
 use crate::running::Running;
 use crate::seldom::Seldom;
 use crate::sizes::{Sizes, cores};
@@ -76,6 +78,9 @@ const GRACE: Duration = Duration::from_secs(5);
 /// How long a connection may take to write its last answers when the node stops.
 const FLUSH_WITHIN: Duration = Duration::from_millis(10);
 
+/// How long a read of a worst-case cluster waits for the replica that lags. A busy machine must not take that long.
+const WORST_CASE_HEDGE: Duration = Duration::from_secs(1);
+
 /// The options for a node that come from the command line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServeOptions {
@@ -93,6 +98,10 @@ pub struct ServeOptions {
     /// Faults in force before the first message. A node that is started again into a partition must not speak across
     /// it.
     pub initial_faults: Faults,
+    /// The lag, if the node plays the [worst case](quorate_node::replica::worst_case).
+    pub worst_case_lag: Option<Duration>,
+    /// The directory for a [recording](quorate_protocol::api::recording) of the requests that the node coordinates.
+    pub recording: Option<PathBuf>,
     /// The one rule that the node breaks, so that a checker can show that it would notice. The log and the status say
     /// so.
     pub defect: Option<Defect>,
@@ -145,6 +154,9 @@ pub enum ServeError {
     /// The process may open too few files to serve.
     #[error(transparent)]
     Files(#[from] TooFewFiles),
+    /// The file for the recording cannot be made.
+    #[error("cannot record requests")]
+    Record(#[source] io::Error),
     /// The store failed while the node started or stopped.
     #[error("the store failed")]
     Store(#[from] StoreError),
@@ -333,8 +345,9 @@ pub(crate) fn open(
         users_age: store.users_age(),
     };
     let (clock, links) = (Clock::start(options.initial_faults.skew_ms, since_epoch), Arc::default());
-    let env = TokioEnv::new(config.node.id, clock, Arc::clone(&links), Arc::clone(&metrics));
-    let node = quorate_node::Node::new(env, store.clone(), settings(&config, protocol), boot)?;
+    let recorder = options.recording.as_deref().map(Recorder::create).transpose().map_err(ServeError::Record)?;
+    let env = TokioEnv::new(config.node.id, clock, Arc::clone(&links), Arc::clone(&metrics), recorder);
+    let node = quorate_node::Node::new(env, store.clone(), for_tests(settings(&config, protocol), &options), boot)?;
     node.expect_promises();
     Ok(Server {
         node,
@@ -352,6 +365,7 @@ pub(crate) fn open(
         audit: if disk.is_some() { Audit::default() } else { Audit::in_directory(&config.node.data_dir) },
         connections: Connections::new(shares.clients, members, sizes.requests / 2, Arc::clone(&metrics)),
         faults: FaultTable::new(options.initial_faults),
+        traps: Default::default(),
         shares,
         faults_enabled: options.enable_faults,
         command_runner: Default::default(),
@@ -389,8 +403,24 @@ pub(crate) fn settings(config: &Config, options: Options) -> Settings {
         fallback_keys_max: FALLBACK_KEYS_MAX,
         // Few enough shards to check them all for timers.
         shards: 64,
+        worst_case_lag: None,
+        records: false,
         overrides: None,
     }
+}
+
+/// Adds the settings that only the nodes of test clusters have.
+fn for_tests(mut settings: Settings, options: &ServeOptions) -> Settings {
+    settings.records = options.recording.is_some();
+    settings.worst_case_lag = options.worst_case_lag.map(micros);
+    if let Some(lag) = settings.worst_case_lag {
+        // A read that asks further replicas may be answered by one that has the write.
+        settings.read_repair_chance = 0.0;
+        settings.timing.hedge_after = settings.timing.hedge_after.max(micros(WORST_CASE_HEDGE));
+        // A node keeps no hint for itself, and no hint carries a Paxos state.
+        settings.timing.compare_every = settings.timing.compare_every.min(lag);
+    }
+    settings
 }
 
 /// How often the tasks of a node with this configuration work.
@@ -511,6 +541,7 @@ impl Server {
             + &crate::metrics::lag::render(self)
             + &crate::metrics::feed::render(self)
             + &self.metrics.monitor.render(&self.node.layout(), self.node.env.monitor.by_bucket.load(Ordering::Relaxed))
+            + &self.metrics.staleness.render(&self.node.layout())
             + &split_brain::render(self)
             + &self.metrics.render(&progress::peers(self), &progress::partitions(self), valid_s)
     }

@@ -1,11 +1,11 @@
 //! The throwaway cluster that the client offers for the tests of users.
 
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use quorate_client::Level;
 use quorate_client::testing::{Cluster, ClusterError};
+use quorate_client::{Level, Outcome};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Command;
@@ -71,6 +71,37 @@ async fn each_fault_takes_effect_and_can_be_undone() {
     assert!(matches!(cluster.prompt("quit").await, Err(ClusterError::Ended { .. })));
     assert!(matches!(cluster.heal().await, Err(ClusterError::Ended { .. })));
     cluster.close().await;
+}
+
+#[tokio::test]
+async fn a_stale_read_a_lost_answer_and_a_race_need_no_luck() -> Result<(), Box<dyn std::error::Error>> {
+    let _room = room_for(3).await;
+    let cluster = Cluster::builder().binary(BINARY.as_str()).worst_case().start().await?;
+    let ann = cluster.client_at("n1").await?.deadline(PATIENCE);
+    let bob = cluster.client_at("n2").await?.deadline(PATIENCE);
+    assert!(cluster.client_at("n9").await.is_err());
+
+    let began = Instant::now();
+    ann.put("seat", "Ann").await?;
+    let found = ann.get("seat").at_level(Level::One).await?.values().len();
+    // On a busy machine, the lag may have passed.
+    assert!(found == 0 || began.elapsed() > Duration::from_secs(1));
+    cluster.sync().await?;
+    assert_eq!(ann.get("seat").at_level(Level::One).await?.values().len(), 1);
+
+    cluster.lose_answer("it's sold").await?;
+    assert_eq!(ann.incr("it's sold", 1).await.expect_err("the answer is lost").outcome(), Outcome::Unknown);
+
+    cluster.hold_write("it's sold").await?;
+    let overtake = async {
+        cluster.wait_until_held().await.expect("Ann's write is held");
+        let count = bob.incr("it's sold", 1).await;
+        cluster.release().await.expect("the nodes run");
+        count
+    };
+    let (held, overtaking) = tokio::join!(ann.incr("it's sold", 1).into_future(), overtake);
+    assert_eq!((overtaking?, held?), (2, 3));
+    Ok(())
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import process from "node:process";
 import { createInterface } from "node:readline";
-import { check, each, fields, number, text } from "./arguments.js";
+import { boolean, check, each, fields, number, text } from "./arguments.js";
 import { Client, type ClientOptions } from "./client.js";
 
 /** So much of the end of the demo's log explains why it has ended. */
@@ -18,6 +18,8 @@ export interface ClusterOptions {
   args?: string[];
   /** The path of the binary. By default what the variable QUORATE names, or else `quorate` on PATH. */
   binary?: string;
+  /** The nodes give the oldest answer that each level allows, so a read that can be stale is stale. */
+  worstCase?: boolean;
 }
 
 interface Started {
@@ -106,8 +108,9 @@ export class Cluster {
 
   /** Starts three nodes, unless `args` say otherwise, and waits until they serve. */
   static async start(options: ClusterOptions = {}): Promise<Cluster> {
-    check("start", { options: fields({ args: each(text), binary: text }) }, [options]);
-    const demo = new Demo(options.binary ?? (process.env.QUORATE || "quorate"), options.args ?? []);
+    check("start", { options: fields({ args: each(text), binary: text, worstCase: boolean }) }, [options]);
+    const args = [...(options.args ?? []), ...(options.worstCase ? ["--worst-case"] : [])];
+    const demo = new Demo(options.binary ?? (process.env.QUORATE || "quorate"), args);
     try {
       return new Cluster(demo, await demo.ask<Started>("cluster"));
     } catch (error) {
@@ -124,6 +127,13 @@ export class Cluster {
   /** A new client of all nodes. */
   client(options?: ClientOptions): Client {
     return new Client(this.urls, options);
+  }
+
+  /** A new client that asks only this node, as a program beside that node would. */
+  clientAt(node: string, options?: ClientOptions): Client {
+    const port = this.ports[node]?.http;
+    if (port === undefined) throw new ClusterError(`there is no node ${node}`);
+    return new Client([`http://127.0.0.1:${port}`], options);
   }
 
   /** Ends a node with SIGKILL. */
@@ -157,9 +167,34 @@ export class Cluster {
     await this.prompt(`slow ${node} ${Math.round(delayMs)}ms`);
   }
 
-  /** Ends all partitions and delays. */
+  /** Applies the next write of a key with this prefix, and loses its answer: the write throws `OutcomeUnknown`. */
+  async loseAnswer(prefix: string): Promise<void> {
+    await this.prompt(`lose ${quoted(prefix)}`);
+  }
+
+  /** Holds back the next write of a key with this prefix, until `release`. Later writes overtake it. */
+  async holdWrite(prefix: string): Promise<void> {
+    await this.prompt(`hold ${quoted(prefix)}`);
+  }
+
+  /** Waits until a write is held, at most ten seconds. */
+  async waitUntilHeld(): Promise<void> {
+    await this.prompt("held");
+  }
+
+  /** Lets the held writes go on. */
+  async release(): Promise<void> {
+    await this.prompt("release");
+  }
+
+  /** Ends all partitions and delays, and releases the held writes. */
   async heal(): Promise<void> {
     await this.prompt("heal");
+  }
+
+  /** Brings every acknowledged write to all its replicas that run. */
+  async sync(): Promise<void> {
+    await this.prompt("sync");
   }
 
   /** Types any command of the demo's prompt, such as `skew n2 +3s`, and returns the answer. */
@@ -179,6 +214,12 @@ export class Cluster {
       execFile(this.#demo.binary, ["--cluster", this.seeds, ...words], options, done).stdin.end();
     });
   }
+}
+
+/** A prefix as one word of the demo's prompt. */
+function quoted(prefix: string): string {
+  check("the cluster", { prefix: text }, [prefix]);
+  return `'${prefix.replaceAll("'", `'"'"'`)}'`;
 }
 
 /** The address and the login of another cluster must not reach this one. */

@@ -179,8 +179,24 @@ pub(super) enum Command {
     Region { region: Option<Region> },
     /// Cuts a region off with its clients, and waits until the nodes have noticed.
     Cut { region: Region },
-    /// Mends partitions, delays and clocks. What is killed or paused stays so.
+    /// Applies the next write of a key that begins so, and loses its answer: lose order:
+    Lose {
+        #[arg(value_parser = text)]
+        prefix: String,
+    },
+    /// Holds back the next write of a key that begins so, until `release`: hold seat:
+    Hold {
+        #[arg(value_parser = text)]
+        prefix: String,
+    },
+    /// Waits until `hold` has caught a write.
+    Held,
+    /// Lets held writes go on, and takes back every `lose` and `hold`.
+    Release,
+    /// Mends partitions, delays and clocks, and does `release`. What is killed or paused stays so.
     Heal,
+    /// Brings every acknowledged write to all its replicas.
+    Sync,
     /// Shows where keys live, or where one does.
     Ring {
         #[arg(value_parser = text)]

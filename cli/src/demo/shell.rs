@@ -12,6 +12,7 @@ use quorate_gateway::CallError;
 use quorate_lab::cluster::{Cluster, ClusterError, Life, Node, Pair};
 use quorate_protocol::{Access, Level};
 use quorate_ring::{NodeId, Region};
+use quorate_rpc::admin::WriteFault;
 
 use super::answer::{self, list};
 use super::command::{self, Between, Command, Place, Range, Route, Sides, Target, Words};
@@ -70,6 +71,8 @@ pub(super) enum Failure {
     Apart {
         mending: Vec<String>,
     },
+    /// The nodes could not be brought up to date.
+    Sync(String),
     Members(Box<LayoutError>),
     Lock(LockError),
     NotHeld(Bytes),
@@ -93,7 +96,7 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Operation { error, access, mending } => f.write_str(&answer::failure(error, *access, mending)),
-            Self::Usage(text) | Self::Conflict(text) => f.write_str(text),
+            Self::Usage(text) | Self::Conflict(text) | Self::Sync(text) => f.write_str(text),
             Self::Batch(lines) => f.write_str(&lines.join("\n")),
             Self::Members(error) => error.fmt(f),
             Self::NotMoved(error) => write!(f, "the client stays where it is: {error}"),
@@ -141,6 +144,10 @@ impl Shell {
         self.cluster.nodes().len()
     }
 
+    fn ring(&self, key: Option<&Bytes>) -> Reply {
+        Reply::said(view::ring(&self.client.ring(), &self.client.topology(), &self.client.regions(), key))
+    }
+
     /// Runs a command. The caller handles `quit`.
     pub(super) async fn run(&mut self, command: Command) -> Reply {
         if let Some(Err(unknown)) = command.region().map(|region| self.cluster.regions().check(region)) {
@@ -166,20 +173,15 @@ impl Shell {
             Command::Keys(range) => self.scan(range, Shows::Keys).await.into(),
             Command::Count(range) => self.scan(range, Shows::Count).await.into(),
             Command::Watch { key, prefix, route } => self.watch(&route, key, prefix),
-            Command::Unwatch => {
-                let said = if self.held.unfollow() { "nothing is watched any more" } else { "nothing was watched" };
-                Reply::said(said.to_owned())
-            }
+            Command::Unwatch if self.held.unfollow() => Reply::said("nothing is watched any more".to_owned()),
+            Command::Unwatch => Reply::said("nothing was watched".to_owned()),
             Command::Lock { name, ttl, route } => {
                 let bucket = self.bucket(&route);
                 self.held.lock(&bucket, &name.into(), ttl).await.map_err(Failure::Lock).into()
             }
             Command::Unlock { name } => self.unlock(&name.into()).await.into(),
             Command::Level { level } => self.set_level(level),
-            Command::Ring { key } => {
-                let (client, key) = (&self.client, key.map(Bytes::from));
-                Reply::said(view::ring(&client.ring(), &client.topology(), &client.regions(), key.as_ref()))
-            }
+            Command::Ring { key } => self.ring(key.map(Bytes::from).as_ref()),
             Command::Status => Reply::said(view::status(&self.cluster, self.level, self.region).await),
             Command::Help { command } => help(command.first()).into(),
             Command::Quit => Reply::said(String::new()),
@@ -207,7 +209,12 @@ impl Shell {
             Command::Skew { node, skew_ms } => self.skew(node, skew_ms).await.into(),
             Command::Region { region } => self.move_client(region).await.into(),
             Command::Cut { region } => self.cut_off(region).await.into(),
+            Command::Lose { prefix } => self.set_trap(prefix, WriteFault::LoseAnswer).await.into(),
+            Command::Hold { prefix } => self.set_trap(prefix, WriteFault::Hold).await.into(),
+            Command::Held => self.wait_until_held().await.into(),
+            Command::Release => self.release().await.into(),
             Command::Heal => self.heal().await.into(),
+            Command::Sync => self.sync().await.into(),
         }
     }
 

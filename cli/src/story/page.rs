@@ -6,7 +6,7 @@
 //! `page/story.html` is the template, `page/drawing.rs` draws a run, and `page/measures.rs` makes the JSON that the
 //! page carries for programs.
 
-mod drawing;
+pub(crate) mod drawing;
 mod measures;
 
 use quorate_checker::Overall;
@@ -18,8 +18,8 @@ use super::{Scene, words};
 
 /// `{{name}}` stands where a part goes.
 const TEMPLATE: &str = include_str!("page/story.html");
-const STYLE: &str = concat!(include_str!("../../../gateway/web/page.css"), include_str!("page/story.css"));
-const SCRIPT: &str =
+pub(crate) const STYLE: &str = concat!(include_str!("../../../gateway/web/page.css"), include_str!("page/story.css"));
+pub(crate) const SCRIPT: &str =
     concat!(include_str!("../../../gateway/web/elements.js"), include_str!("../../../gateway/web/theme.js"));
 
 /// The page of a story that was played in these scenes.
@@ -63,13 +63,13 @@ fn lesson(story: Story, scenes: &[Scene]) -> String {
     format!(
         "<h2>The lesson</h2>\n{}<p class=\"lesson\">{}</p>\n<p class=\"note\">Read on: {}. DDIA is Martin Kleppmann's \
          book <cite>Designing Data-Intensive Applications</cite>.</p>",
-        summary::of(story, scenes).as_ref().map(table).unwrap_or_default(),
+        summary::of(story, scenes).map(|Summary { headings, rows }| table(&headings, &rows)).unwrap_or_default(),
         prose(words.moral),
         prose(words.read_on),
     )
 }
 
-fn table(Summary { headings, rows }: &Summary) -> String {
+pub(crate) fn table(headings: &[String], rows: &[Vec<String>]) -> String {
     let row = |tag: &str, texts: &[String]| {
         let cells = texts.iter().map(|text| format!("<{tag}>{}</{tag}>", escaped(text.trim_start_matches('#'))));
         format!("<tr>{}</tr>\n", Vec::from_iter(cells).concat())
@@ -88,7 +88,7 @@ fn prose(text: &str) -> String {
 }
 
 /// Text that may stand in an element or in a quoted attribute.
-fn escaped(text: &str) -> String {
+pub(crate) fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+use quorate_protocol::OpId;
 use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +29,24 @@ pub struct Faults {
     pub skew_ms: i64,
 }
 
+/// A fault for the next write of a key with a prefix, in any bucket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trap {
+    /// The beginning of the key.
+    pub prefix: Bytes,
+    /// What happens to the write.
+    pub fault: WriteFault,
+}
+
+/// A fault of one write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WriteFault {
+    /// The write is applied, and its client is told that the outcome is unknown.
+    LoseAnswer,
+    /// The write and its retries wait for [`Admin::release`].
+    Hold,
+}
+
 /// The calls that inject faults into a node.
 #[tarpc::service]
 pub trait Admin {
@@ -38,4 +58,12 @@ pub trait Admin {
     async fn pause(ms: u64);
     /// The faults that the node was started with.
     async fn initial_faults() -> Faults;
+    /// Sets a trap; false if there are too many. A node of the last release has none of the calls from here on.
+    async fn set_trap(trap: Trap) -> bool;
+    /// Lets the first trap that fits a write of these keys catch its operation. Returns the operation's fault.
+    async fn spring_trap(keys: Vec<Bytes>, op: OpId) -> Option<WriteFault>;
+    /// The number of writes that are held.
+    async fn held() -> usize;
+    /// Ends the fault of one operation. Without one, ends those of all operations, and removes all traps.
+    async fn release(op: Option<OpId>);
 }

@@ -6,11 +6,13 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
+use quorate_protocol::OpId;
 use quorate_ring::{NodeId, RingEpoch};
 use tarpc::{client, context};
 use tokio::time::timeout;
 
-use crate::admin::{AdminClient, Faults};
+use crate::admin::{AdminClient, Faults, Trap, WriteFault};
 use crate::hello::{Class, DialError, Hello, HelloError, connect};
 use crate::kv::{KeyValueClient, Status};
 use crate::net::{Network, Stream};
@@ -75,6 +77,33 @@ pub async fn initial_faults(network: &dyn Network, address: &str, cluster: &str)
 /// Pauses the node at `address` for `ms` milliseconds.
 pub async fn pause(network: &dyn Network, address: &str, cluster: &str, ms: u64) -> Result<(), LinkError> {
     ask(network, address, cluster, Class::Admin, async |stream| admin(stream).pause(context::current(), ms).await).await
+}
+
+/// Sets a trap at the node at `address`. Returns false if the node has too many.
+pub async fn set_trap(network: &dyn Network, address: &str, cluster: &str, trap: Trap) -> Result<bool, LinkError> {
+    ask(network, address, cluster, Class::Admin, async |it| admin(it).set_trap(context::current(), trap).await).await
+}
+
+/// Offers a write to the traps of the node at `address`.
+pub async fn spring_trap(
+    network: &dyn Network,
+    address: &str,
+    cluster: &str,
+    keys: Vec<Bytes>,
+    op: OpId,
+) -> Result<Option<WriteFault>, LinkError> {
+    let spring = async |stream| admin(stream).spring_trap(context::current(), keys, op).await;
+    ask(network, address, cluster, Class::Admin, spring).await
+}
+
+/// The number of writes that the node at `address` holds.
+pub async fn held(network: &dyn Network, address: &str, cluster: &str) -> Result<usize, LinkError> {
+    ask(network, address, cluster, Class::Admin, async |stream| admin(stream).held(context::current()).await).await
+}
+
+/// Ends the fault of one operation at the node at `address`, or else all its traps.
+pub async fn release(network: &dyn Network, address: &str, cluster: &str, op: Option<OpId>) -> Result<(), LinkError> {
+    ask(network, address, cluster, Class::Admin, async |it| admin(it).release(context::current(), op).await).await
 }
 
 /// A connection after its hello. The wrapper exists because the compiler cannot tell that a closure over a bare

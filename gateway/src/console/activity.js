@@ -14,10 +14,17 @@ import { badge, empty, masthead, note, size, table } from "./parts.js";
  * @typedef {{ node: string, error: string | null, sync_micros: number | null, read_micros: number,
  *   slow_after_micros: number, slow_disk: boolean }} Member
  */
+/**
+ * @typedef {Record<"bucket" | "level", string> & Record<"fresh" | "stale" | "unverified", number>
+ *   & { behind_micros: number | null }} StaleReads
+ */
 
 export const title = "Activity";
 
-/** @type {Record<"hot" | "contended" | "large" | "siblings", TopKey[]> & { slow: Slow[], nodes: Member[] } | null} */
+/**
+ * @type {Record<"hot" | "contended" | "large" | "siblings", TopKey[]>
+ *   & { slow: Slow[], stale: StaleReads[], nodes: Member[] } | null}
+ */
 let activity = null;
 
 export async function refresh() {
@@ -26,7 +33,7 @@ export async function refresh() {
 
 export function view() {
   if (!activity) return masthead("Slow requests and top keys", "Asking the nodes.");
-  const { slow, nodes, hot, contended, large, siblings } = activity;
+  const { slow, nodes, hot, contended, large, siblings, stale } = activity;
   return [
     masthead("Slow requests and top keys", "`quorate slow` and `quorate top` show the same."),
     html("section", { id: "slow" },
@@ -40,6 +47,14 @@ export function view() {
       ranking("Most contended keys", "Conflicts/s", contended, threeDigits),
       ranking("Largest keys", "Size", large, size),
       ranking("Most siblings", "Siblings", siblings, String),
+    ),
+    html("section", { id: "stale" },
+      html("h2", {}, "Stale reads"),
+      note("A sample of the reads at `one` and `rXwY` since the nodes started. A read is unverified if some replica " +
+        "did not answer."),
+      stale.length > 0
+        ? table(["Bucket", "Level", "Sampled", "Stale", "Unverified", "Behind, mean"], stale.map(staleRow), 2)
+        : empty("No such read was sampled yet."),
     ),
     html("section", { id: "disks" },
       html("h2", {}, "Disks"),
@@ -62,6 +77,13 @@ function name({ bucket, key, key_base64 }) {
 function slowRow(it) {
   const about = [new Date(it.at_ms).toLocaleTimeString(), it.node, it.level, it.user, it.outcome].filter(Boolean);
   return [[it.request, " ", name(it), html("small", {}, about.join(" · "))], it.phases, time(it.micros)];
+}
+
+/** @param {StaleReads} it */
+function staleRow(it) {
+  const sampled = it.fresh + it.stale + it.unverified;
+  const shares = [it.stale, it.unverified].map((reads) => `${((100 * reads) / sampled).toFixed(1)}%`);
+  return [it.bucket, it.level, String(sampled), ...shares, time(it.behind_micros)];
 }
 
 /** @param {Member} it */

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::sample::Sample;
+
 /// The requests of one level since the node was started.
 #[derive(Debug, Default, PartialEq, Serialize, ToSchema)]
 pub(super) struct Load {
@@ -27,7 +29,7 @@ pub(super) fn by_level(metrics: &str) -> BTreeMap<String, Load> {
 }
 
 fn sample(line: &str) -> Option<([String; 3], u64)> {
-    let (labels, count) = line.strip_prefix("quorate_request_duration_seconds_bucket{")?.split_once("} ")?;
-    let label = |name| Some(labels.split(',').find_map(|label| label.strip_prefix(name))?.trim_matches('"').to_owned());
-    Some(([label("level=")?, label("outcome=")?, label("le=")?], count.parse().ok()?))
+    let sample = Sample::of(line).filter(|sample| sample.name == "quorate_request_duration_seconds_bucket")?;
+    let label = |name| sample.label(name).map(str::to_owned);
+    Some(([label("level")?, label("outcome")?, label("le")?], sample.value as u64))
 }

@@ -8,6 +8,7 @@ pub(crate) mod dispatch;
 mod extension;
 mod flush;
 mod pubsub;
+mod recording;
 mod scan;
 mod scripts;
 pub(crate) mod session;

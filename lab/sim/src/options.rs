@@ -173,6 +173,8 @@ pub struct Options {
     pub core: CoreOptions,
     /// Whether the run leaves nothing to chance: every draw during the run takes the lowest number.
     pub(crate) is_scripted: bool,
+    /// The lag in microseconds, if the nodes play the worst case. No seed draws one.
+    pub worst_case_lag: Option<u64>,
     /// The cluster version of a script, if that is not the newest.
     pub(crate) version: Option<ProtocolVersion>,
 }
@@ -249,6 +251,7 @@ impl Options {
             client: ClientOptions { stay: variant == Variant::Edges, ..client(seed, traffic, &node) },
             core: CoreOptions { defect: limits.defect, awkward, ..CoreOptions::default() },
             is_scripted: false,
+            worst_case_lag: None,
             version: None,
             faults,
             limits,
@@ -325,7 +328,7 @@ impl Options {
     /// Returns the deadline of a client's operations. The run's own clients judge liveness, so their deadline is never
     /// shorter than the longest way of a write in a healthy cluster.
     pub(crate) fn deadline_micros_of(&self, client: u8) -> u64 {
-        // To a node that has left, to a stranger, to a replica, its announcement, a relay, and its region; all and back.
+        // To a node that has left, to a stranger, to a replica, its announcement, a relay and its region, and back.
         const HOPS_MAX: u64 = 12;
         let longest_way = HOPS_MAX * (self.network.delay_micros_max + self.far_micros());
         self.client.deadline_micros.max(if client > self.clients { longest_way } else { 0 })

@@ -63,6 +63,19 @@ fn the_first_seeds_of_the_campaign_break_no_promise() {
     }
 }
 
+#[test]
+#[ignore = "slow without optimisation; `make test-all` runs it"]
+fn nodes_that_play_the_worst_case_break_no_promise() {
+    use Traffic::{Eventual, Linearizable, Membership, Mixed, Regions, Scan, Transactions, Types};
+    for traffic in [Eventual, Linearizable, Mixed, Types, Scan, Transactions, Membership, Regions] {
+        for seed in 1..=20 {
+            let mut options = Options::draw(seed, Limits { traffic: Some(traffic), ..Limits::default() });
+            options.worst_case_lag = Some(100_000);
+            assert_eq!(simulate(&options, false).violations, [], "{traffic}, seed {seed}");
+        }
+    }
+}
+
 /// How many seeds each workload runs. `make test` runs the [`FIRST_SEEDS`], and `make test-all` the others.
 const WORKLOADS: [(Traffic, u64); 19] = [
     (Traffic::Repair, SEEDS / 5),

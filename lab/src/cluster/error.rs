@@ -70,9 +70,13 @@ pub enum ClusterError {
     /// The faults could not be sent to a node. They are sent again with the next fault.
     #[error("cannot set the faults of {node}")]
     Faults { node: NodeId, source: LinkError },
+    #[error("too many writes wait for `lose` or `hold`; `release` takes them back")]
+    TooManyTraps,
+    #[error("no write was held within {within:?}; `hold PREFIX` must come before a write of a key that begins so")]
+    NothingHeld { within: Duration },
 }
 
-/// The last lines of a node's log.
+/// The last lines of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogTail {
     lines: Vec<String>,
@@ -83,7 +87,7 @@ impl LogTail {
     const BYTES_MAX: usize = 16 * 1024;
 
     /// Reads the end of a log; empty if there is none.
-    pub(crate) fn read(path: &Path) -> Self {
+    pub fn read(path: &Path) -> Self {
         let bytes = std::fs::read(path).unwrap_or_default();
         let end = &bytes[bytes.len().saturating_sub(Self::BYTES_MAX)..];
         let text = String::from_utf8_lossy(end);

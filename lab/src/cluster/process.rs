@@ -50,6 +50,8 @@ pub(crate) struct Launch<'a> {
     pub(crate) enable_faults: bool,
     /// The faults that the node has from its first message on. There are none unless faults are enabled.
     pub(crate) faults: &'a Faults,
+    pub(crate) worst_case_lag: Option<Duration>,
+    pub(crate) recordings: Option<&'a Path>,
     /// The planted bug with which the node runs, if any.
     pub(crate) bug: Option<Defect>,
     /// Whether the data directory is new.
@@ -82,6 +84,12 @@ impl Process {
         }
         if *launch.faults != Faults::default() {
             command.arg("--initial-faults").arg(serde_json::to_string(launch.faults).expect("faults are plain values"));
+        }
+        if let Some(lag) = launch.worst_case_lag {
+            command.arg("--worst-case").arg(humantime::format_duration(lag).to_string());
+        }
+        if let Some(directory) = launch.recordings {
+            command.arg("--record").arg(directory);
         }
         if let Some(bug) = launch.bug {
             command.arg("--bug").arg(bug.name());
@@ -233,6 +241,8 @@ mod tests {
             bug: Some(Defect::RepairOverwrites),
             init: true,
             join: None,
+            worst_case_lag: None,
+            recordings: None,
         };
         loop {
             match Process::spawn(&launch) {

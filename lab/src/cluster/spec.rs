@@ -71,6 +71,10 @@ pub struct ClusterSpec {
     pub doors: bool,
     /// Whether faults can be injected. Latencies need this setting too.
     pub enable_faults: bool,
+    /// The lag, if the nodes give the oldest answers that each level allows. Needs `enable_faults`.
+    pub worst_case_lag: Option<Duration>,
+    /// A directory in which the nodes record their requests. Needs `enable_faults`.
+    pub recordings: Option<PathBuf>,
     /// The planted bug that every node has. The binary must have been built with the feature `planted-bugs`.
     pub bug: Option<Defect>,
     /// Home replicas per key; 3, or the number of nodes if there are fewer.
@@ -99,6 +103,8 @@ impl ClusterSpec {
             ports: Ports::Free,
             doors: false,
             enable_faults: false,
+            worst_case_lag: None,
+            recordings: None,
             bug: None,
             replicas: None,
             partitions: None,

@@ -13,13 +13,14 @@ use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::PaxosRequest;
 use quorate_protocol::paxos::proposer::Proposer;
 use quorate_protocol::replica::record::Role;
-use quorate_protocol::replica::{Mint, Minting, ReplicaReply, ReplicaRequest};
+use quorate_protocol::replica::{Mint, Minting, Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Defect, Siblings, Tick};
 use quorate_ring::NodeId;
 use smallvec::SmallVec;
 
 use super::deferred::{Faulted, Work, defer};
 use super::operation::{AfterSync, Kind, OperationId, Outgoing, Task};
+use super::plan::is_withheld;
 use super::shards::Forward;
 use crate::admission::in_flight::Permit;
 use crate::admission::memory::Reservation;
@@ -86,6 +87,12 @@ impl<'a, E: Env> Effects<'a, E> {
     ) -> Option<A> {
         let node = self.node;
         match effect {
+            Effect::Send { to, request }
+                if node.settings.worst_case_lag.is_some() && is_withheld(node, task, to, &request) =>
+            {
+                let refusal = Input::Reply { from: to, reply: ReplicaReply::Refused(Refusal::Expired) };
+                ready.extend((!is_notice(&request)).then_some(refusal));
+            }
             Effect::Send { to, request } => {
                 self.observe(task, Step::Request(proposer, to, &request));
                 if to == node.me()
@@ -232,6 +239,9 @@ impl<'a, E: Env> Effects<'a, E> {
             self.timers.remove(&(*at, task.id.number, *timer));
         }
         self.node.loads.note_warm(task.key.stored());
+        if let Some(freshness) = task.comparison.take().and_then(|it| it.freshness()) {
+            self.node.env.observe(Event::Compared(task.key.bucket().id, task.level, freshness));
+        }
         self.observe(task, Step::Ended);
     }
 

@@ -27,6 +27,7 @@
 //! - *Upon an undecided reply to a strict read or write*: read the key at `linearizable` for it (`resolve`).
 
 pub(crate) mod commit_tracker;
+mod comparison;
 pub(crate) mod confirmed;
 pub(crate) mod deferred;
 mod effects;
@@ -56,6 +57,7 @@ use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Context, Dot, Level, OpId, Siblings, Tick, paxos};
 
+use self::comparison::Comparison;
 use self::deferred::Faulted;
 pub use self::deferred::run_deferred;
 use self::effects::{Caller, Effects, Ready};
@@ -346,6 +348,9 @@ impl<E: Env> Coordinator<E> {
             task.begin_by = write.plan().begin_by;
             task.reserved = write.plan().announcement.as_ref().map(|it| (it.op, it.dot));
         }
+        if matches!(&machine, Machine::Read(read, _) if read.is_sampled()) {
+            task.comparison = Some(Comparison::new(effects.node.now_ms(), &task.location.homes));
+        }
         let mut operation = Running::new(task, machine);
         operation.step(effects, Input::Start, &mut self.out);
         self.run(effects, operation);
@@ -387,6 +392,7 @@ impl<E: Env> Coordinator<E> {
                 while let Some(effect) = effects.next(&mut self.out.read) {
                     if let Some(answer) = effects.apply(task, ready, None, effect) {
                         effects.prepare_answer(task, Step::Answering);
+                        let answer = answer.inspect(|read| task.compare_answer(&read.siblings));
                         let answer = answer.map_err(|failure| undecided.explain(failure));
                         reply(effects, caller.take(), answer.map(Response::Read));
                     }
@@ -641,6 +647,9 @@ impl<E: Env> Running<E> {
             }
             task.held.take(memory, reply, bytes, (task.kind == Kind::Propose).then(|| task.location.homes.len()));
             task.expand(*from == effects.node.me(), reply);
+            if let (Some(comparison), ReplicaReply::State { siblings }) = (&mut task.comparison, &*reply) {
+                comparison.replied(*from, siblings);
+            }
         }
         let proposer = if let Machine::Propose(proposer, ..) = machine { Some(&**proposer) } else { None };
         effects.observe(task, Step::Input(proposer, &input));

@@ -7,6 +7,7 @@ use quorate_protocol::{Dot, Level, OpId, Siblings, Tick};
 use quorate_ring::NodeId;
 use smallvec::SmallVec;
 
+use super::comparison::Comparison;
 use crate::admission::memory::Held;
 use crate::membership::placement::Location;
 use crate::message::ReplicaCall;
@@ -54,10 +55,21 @@ pub struct Task<T> {
     pub(super) reserved: Option<(OpId, Dot)>,
     /// The local replica's reply to a read. Peers are sent the digest of this reply.
     pub(super) local: Option<Siblings>,
+    /// The replies to a sampled read.
+    pub(super) comparison: Option<Box<Comparison>>,
     /// The memory that the operation holds.
     pub(super) held: Held,
     /// The timers to cancel when the operation ends.
     pub(super) timers: SmallVec<(Tick, Timer), 2>,
+}
+
+impl<T> Task<T> {
+    /// Notes the answer of a sampled read.
+    pub(super) fn compare_answer(&mut self, shown: &Siblings) {
+        if let Some(comparison) = &mut self.comparison {
+            comparison.answered(shown);
+        }
+    }
 }
 
 impl<T: Default> Task<T> {
@@ -74,6 +86,7 @@ impl<T: Default> Task<T> {
             begin_by: None,
             reserved: None,
             local: None,
+            comparison: None,
             held,
             timers,
         }

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::ids::Series;
+use quorate_protocol::membership::register;
 use quorate_protocol::paxos::read::LinearizableRead;
 use quorate_protocol::quorum::announce::Announcement;
 use quorate_protocol::quorum::read::{Read, ReadPlan};
@@ -13,20 +14,21 @@ use quorate_protocol::quorum::tally::{Needed, Nodes};
 use quorate_protocol::quorum::write::{Write, WritePlan};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
-use quorate_protocol::replica::{Edit, Mint, Refusal, Seen};
+use quorate_protocol::replica::{Edit, Mint, Refusal, ReplicaRequest, Seen};
 use quorate_protocol::version::hlc::Hlc;
-use quorate_protocol::{Body, Context, Defect, Level, Tick};
+use quorate_protocol::{Access, Body, Context, Defect, Level, Tick};
 use quorate_ring::{NodeId, PreferenceList, Region};
 
 use super::Origin;
 use super::forwarding::without_coordinator;
+use crate::coordinator::operation::{Kind, Task};
 use crate::coordinator::request::{Operation, Request};
 use crate::membership::failure_detector::{may_lack_writes, round_trip};
 use crate::membership::placement::Location;
 use crate::membership::{impairment, stalls};
 use crate::replica::dots::Reserved;
 use crate::replica::loading::is_in_memory;
-use crate::replica::{disk_latency, dots};
+use crate::replica::{disk_latency, dots, worst_case};
 use crate::{Env, Node};
 
 /// The round trip from which a write is offered. The syncs of the peer and of the coordinator then follow each other.
@@ -128,7 +130,12 @@ fn write(
     // Without the key's record a node has seen nothing to remove.
     let needs_record = matches!(&request.operation, Operation::Edit { command, .. } if !command.only_adds());
     let (is_slow, was_forwarded) = (matches!(origin, Origin::SlowDisk), matches!(origin, Origin::Forwarded));
-    match route((me, location.partition.role), lacks_writes || is_slow, &quorum, &down, was_forwarded) {
+    if !was_forwarded && let Some(replica) = worst_coordinator(node, &request.key, &quorum) {
+        return Ok(Plan::Forward(replica, quorum.needed().count()));
+    }
+    // The worst case must not forward a write to the replica that is to miss it.
+    let prefers_others = (lacks_writes || is_slow) && node.settings.worst_case_lag.is_none();
+    match route((me, location.partition.role), prefers_others, &quorum, &down, was_forwarded) {
         Route::Here(role) if role == Role::Home || (!needs_record && may_keep_hints()) => {
             let mut plan = WritePlan {
                 me,
@@ -157,6 +164,29 @@ fn write(
         }
         Route::Here(_) | Route::Nowhere => Err(without_coordinator(me, &quorum, &down)),
     }
+}
+
+/// In the [worst case](worst_case), returns the replica that coordinates a write of which this node is no recipient.
+fn worst_coordinator(node: &Node<impl Env>, key: &Key, quorum: &WriteQuorum) -> Option<NodeId> {
+    node.settings.worst_case_lag?;
+    let recipients = worst_case::recipients(node, key.stored(), quorum.homes(), quorum.needed());
+    // A new replica may still lack what a blind write must replace.
+    let can_coordinate = |replica: &NodeId| quorum.homes().old().contains(*replica) && node.is_up(*replica);
+    recipients.iter().copied().find(can_coordinate).filter(|_| !recipients.contains(&node.me()))
+}
+
+/// Whether the [worst case](worst_case) keeps an operation's request from a replica.
+#[cold]
+pub(super) fn is_withheld<E: Env>(node: &Node<E>, task: &Task<E::Trace>, to: NodeId, request: &ReplicaRequest) -> bool {
+    let (key, homes) = (task.key.stored(), &task.location.homes);
+    let needed = match task.kind {
+        _ if key.bucket() == register::BUCKET || !request.is_mutation() => return false,
+        Kind::Read if !task.level.is_strict() => return true,
+        Kind::Read => Needed::at(task.level, Access::Read, homes),
+        Kind::Write => Needed::at(task.level, Access::Write, homes),
+        Kind::LinearizableRead | Kind::Propose => Ok(Needed::majority(homes)),
+    };
+    needed.is_ok_and(|needed| !worst_case::recipients(node, key, homes, needed).contains(&to))
 }
 
 /// Reserves the dot of a write that announces its dot, unless too few replicas are up. The write's operation must then

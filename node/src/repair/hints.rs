@@ -16,6 +16,7 @@ use crate::env::{Disk, Event};
 use crate::membership::lag;
 use crate::membership::peers::Peer;
 use crate::message::{Calls, ReplicaCall, TaskRequest, TaskResponse};
+use crate::replica::worst_case;
 use crate::task::{ask, wait};
 use crate::{Env, Node, replica};
 
@@ -100,6 +101,10 @@ impl Delivery {
     async fn send(&self, node: &Node<impl Env>, batch: &mut VecDeque<(u64, Hint)>) -> Vec<HandoffInput> {
         let (mut seqs, mut calls, mut bytes) = (Vec::new(), Vec::new(), 0);
         let mut cleared = Vec::new();
+        if let Some(kept_ms) = batch.iter().map(|(_, hint)| hint.kept_ms).max() {
+            let age_micros = node.now_ms().saturating_sub(kept_ms).saturating_mul(1_000);
+            worst_case::delay(node, Tick(node.now().0.saturating_sub(age_micros))).await;
+        }
         while bytes < MESSAGE_BYTES_MAX
             && let Some((seq, Hint { bucket, key, delta, .. })) = batch.pop_front()
         {

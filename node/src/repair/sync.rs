@@ -34,8 +34,8 @@ use crate::repair::sync::scope::{Fetched, Scope, SyncOutcome, SyncSession, offer
 use crate::replica::index::{Search, list};
 use crate::replica::loading::load_all;
 use crate::replica::pages::fetch::Fetcher;
-use crate::replica::sum;
 use crate::replica::write_queue::WriteSeq;
+use crate::replica::{sum, worst_case};
 use crate::task::{Interrupted, Throttle, WRONG_ANSWER, ask, lock, notify, rest, rest_factor, wait, walk};
 use crate::{Env, Node, replica};
 
@@ -532,6 +532,8 @@ pub(crate) async fn keys(
         // This count fails too, and leaves the part without a hash, so that no node considers the part intact.
         count(node, part).await;
     }
+    let carried = page.iter().flat_map(|page| &page.entries).filter(|(_, versions)| versions.is_some());
+    worst_case::delay_keys(node, carried.map(|(listed, _)| StorageKey::new(part.1, part.0, &listed.key))).await;
     page
 }
 

@@ -136,6 +136,10 @@ pub(crate) fn slow(node: &Node<impl Env>, replicas: &[NodeId]) -> Option<NodeId>
 /// comes last in its region, and stalled replicas come at the end.
 pub(crate) fn preferred(node: &Node<impl Env>, replicas: impl IntoIterator<Item = NodeId>, now: Tick) -> Vec<NodeId> {
     let mut replicas = Vec::from_iter(replicas);
+    if node.settings.worst_case_lag.is_some() {
+        super::worst_case::sort_oldest_first(&mut replicas);
+        return replicas;
+    }
     node.env.sort_by_distance(&mut replicas);
     node.peers.prefer_zone(node.me(), &mut replicas);
     if let Some(slow) = slow(node, &replicas) {

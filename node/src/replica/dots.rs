@@ -286,6 +286,7 @@ pub(crate) fn assign(
         return Err(MintRefusal::Store(Refusal::Expired));
     }
     node.env.observe(Event::Minting(key, role));
+    super::worst_case::note_write(node, key);
     let minted = node.with_record_and_pages(key, set, |records, store| {
         Ok(records.mint(store, key, minter, write, is_late, &mut notes))
     });

@@ -20,6 +20,7 @@ pub mod storage;
 pub mod traces;
 pub mod undecided;
 pub mod watchers;
+pub mod worst_case;
 pub mod write_queue;
 
 use quorate_anti_entropy::Part;
@@ -117,6 +118,9 @@ pub(crate) fn serve_with(
     }
     if let Some(sent) = brought(request) {
         node.clock().follow(sent, || node.moment());
+        if !is_hint {
+            worst_case::note_write(node, key);
+        }
     }
     let map = node.placement.map();
     let Some(bucket) = map.bucket(key.part()) else { return Served::refused(Refusal::UnknownBucket) };

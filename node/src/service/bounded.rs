@@ -82,7 +82,8 @@ pub(super) async fn read(
 fn nearest(node: &Node<impl Env>, key: &Key, placed: &Placed) -> Option<NodeId> {
     let layout = &node.placement.map().layout;
     let may_answer = placed.next.is_none() && layout.feed(key.bucket().id).is_some();
-    (!placed.is_intact(node.me()) && may_answer).then_some(())?;
+    let asks_others = !placed.is_intact(node.me()) || node.settings.worst_case_lag.is_some();
+    (asks_others && may_answer).then_some(())?;
     let usable = placed.homes.iter().filter(|it| placed.is_intact(*it) && node.is_up(*it));
     preferred(node, usable, node.now()).first().copied()
 }

@@ -19,6 +19,7 @@ pub mod peer;
 mod query;
 mod read;
 pub mod read_many;
+mod recording;
 pub(crate) mod relay;
 pub mod scan;
 mod transaction;

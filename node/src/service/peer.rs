@@ -22,7 +22,7 @@ use crate::repair::{sync, tombstones};
 use crate::replica::acknowledgement::until_durable;
 use crate::replica::loading::{Load, load_all};
 use crate::replica::pages::fetch::{self, FETCH_MICROS};
-use crate::replica::{Served, brought, disk_latency};
+use crate::replica::{Served, brought, disk_latency, worst_case};
 use crate::snapshot::participant;
 use crate::task::{Throttle, lock, wait};
 use crate::transaction::coordinator;
@@ -53,7 +53,7 @@ pub async fn hear(node: &Node<impl Env>, peer: NodeId, layout: &Arc<Layout>) -> 
 pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -> TaskResponse {
     let answer = match request {
         TaskRequest::Ping => Ok(TaskResponse::Done),
-        TaskRequest::Replica(Calls(calls)) => Ok(TaskResponse::Replica(replica(node, &calls, true).await)),
+        TaskRequest::Replica(Calls(calls)) => Ok(TaskResponse::Replica(for_repair(node, &calls).await)),
         TaskRequest::Range(request) => scan::answer(node, request).await,
         TaskRequest::RangeTo(end, it) => scan::answer(node, it.with(end, None)).await,
         TaskRequest::RangeShare(bytes, end, it) => scan::answer(node, it.with(end, Some(bytes))).await,
@@ -116,6 +116,14 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         }
     };
     answer.unwrap_or_else(TaskResponse::Refused)
+}
+
+/// Serves the requests of a peer that delivers hints or pulls records.
+async fn for_repair(node: &Node<impl Env>, calls: &[ReplicaCall]) -> Vec<ReplicaReply> {
+    let replies = replica(node, calls, true).await;
+    let pulled = calls.iter().filter(|call| !call.request.is_mutation());
+    worst_case::delay_keys(node, pulled.map(|call| node.locate(call.bucket, &call.key))).await;
+    replies
 }
 
 fn to_gateway(node: &Node<impl Env>, from: NodeId, message: &[u8]) -> Bytes {

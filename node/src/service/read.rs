@@ -206,10 +206,12 @@ pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanRep
     let level = request.level.unwrap_or_else(|| node.placement.default_level(&bucket));
     let request = range_request(node, request)?;
     let (keyspace, prefix) = (request.bucket, request.range.prefix.clone());
+    let recorded = node.settings.records.then(|| Box::new(request.clone()));
     let page = page(node, request, (level, finishes && with_values), deadline, |bytes| reserve(node, bytes)).await;
     let detail = Detail::new(keyspace, &prefix, page.as_ref().ok().map(|page| &page.receipt));
     node.env.observe(Event::Answered(Op::Scan, level, begun, Ending::of(&page), &detail));
     let mut page = page?;
+    recorded.into_iter().for_each(|request| super::recording::scan(node, *request, (level, begun), &page));
     if shows_newest && bucket.show_newest {
         page.keys.retain(|(_, found)| !found.as_ref().is_ok_and(|found| found.is_hidden));
     }

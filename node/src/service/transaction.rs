@@ -11,6 +11,7 @@ use quorate_protocol::api::message::{
     Aborted, CommitReply, CommitRequest, KeyPart, KeyReply, OutcomeReply, SettleRequest,
 };
 use quorate_protocol::api::outcome::UnknownWhy;
+use quorate_protocol::api::recording::{Made, Overwrite};
 use quorate_protocol::limits::TRANSACTION_READ_BYTES_MAX;
 use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::operation::ISSUED_AHEAD_MS_MAX;
@@ -155,6 +156,9 @@ pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnc
             transaction.keys.iter().nth(index).map_or((BucketId(0), Bytes::new()), |it| (it.bucket, it.key.clone()));
         let detail = Detail { transaction: Some((transaction, admitted)), ..Detail::new(keyspace, &key, None) };
         node.env.observe(Event::Answered(Op::Commit, level, begun, ending, &detail));
+        if let (true, Ok(Resolution::Committed(answers))) = (node.settings.records, &resolution) {
+            record(node, &checked, answers);
+        }
         answer(resolution.map(|resolution| match resolution {
             Resolution::Committed(keys) => CommitReply::Committed(keys.into_iter().enumerate().map(of_key).collect()),
             Resolution::Aborted(why) => CommitReply::Aborted(why),
@@ -167,6 +171,17 @@ pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnc
     };
     let bulk = checked.bulk.as_ref().map(|(staging, bulk)| (&**bulk, staging, holds(bulk)));
     coordinator::commit(node, &checked.commit, bulk, checked.deadline, checked.until_written, reply).await;
+}
+
+/// Records the writes of a transaction that has committed.
+#[cold]
+fn record(node: &Node<impl Env>, Checked { commit, begun, .. }: &Checked, answers: &[Option<KeyAnswer>]) {
+    for ((name, part), answer) in commit.transaction.keys.iter().zip(&commit.parts).zip(answers) {
+        if let (Some(_), Some(KeyAnswer { token, .. })) = (&part.update, answer) {
+            let (key, timing) = (node.locate(name.bucket, &name.key), (Level::Linearizable, *begun));
+            super::recording::write(node, &key, timing, Made::Token(*token), Overwrite::of_part(part));
+        }
+    }
 }
 
 /// Reads keys again, while the transaction holds the keys that it writes, and returns whether they are as they were

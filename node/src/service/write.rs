@@ -9,6 +9,7 @@ use quorate_protocol::api::message::{
     ChangeReply, ChangeRequest, Changed, Edit, OutcomeReply, OutcomeRequest, WriteContext, WriteReply, WriteRequest,
 };
 use quorate_protocol::api::outcome::UnknownWhy;
+use quorate_protocol::api::recording::{Made, State};
 use quorate_protocol::api::since;
 use quorate_protocol::client::hedging::gains_from_hedge;
 use quorate_protocol::paxos::operation::{Decision, Done};
@@ -19,6 +20,7 @@ use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Refusal, Seen};
 use quorate_protocol::{Access, Attempt, Body, Context, Defect, Level, OpId, SealedContext, Tick};
 
+use super::recording::{self, Intent};
 use super::{check_horizon, deadline, former_replicas, locate, open};
 use crate::admission::in_flight::{Permit, admit, admit_level, admit_weak};
 use crate::coordinator::forwarding::{passed_on, unanswered};
@@ -52,6 +54,8 @@ struct Pending {
     begun: Tick,
     /// See [`Detail::bytes`].
     bytes: usize,
+    /// Set if the node records.
+    intent: Option<Box<Intent>>,
 }
 
 /// Puts or deletes one key, or applies a command to it.
@@ -369,13 +373,16 @@ fn check<E: Env>(
     admit_level(node, level).map_err(refused)?;
     let bytes = operation.values().map(|value| value.len()).sum();
     let permit = permit.with_memory(node, bytes).map_err(refused)?;
+    let intent = node.settings.records.then(|| Intent::of(&operation));
     let request = Request { key: key.clone(), level, deadline: deadline(node, begun, micros_left), operation };
-    Ok(Checked { request, permit, pending: Pending { key, session, is_session_partial, op, level, begun, bytes } })
+    let pending = Pending { key, session, is_session_partial, op, level, begun, bytes, intent };
+    Ok(Checked { request, permit, pending })
 }
 
 impl Pending {
     fn written(&mut self, node: &Node<impl Env>, response: Response) -> Answer {
         if let Response::Written(written) = response {
+            self.record(node, |intent| intent.state(&written.context));
             let (context, session) = self.seal(node, &written.context, written.is_partial);
             let (dot, result, receipt) = (Some(written.dot), written.result, written.receipt);
             return Ok(WriteReply { dot, context, session, result, token: None, receipt });
@@ -399,6 +406,9 @@ impl Pending {
             Decision::Conflict { token, current, recorded } => (Changed::Conflict { current, recorded }, token),
             _ => return Err(done.failure().expect("it was not applied, and met no conflict")),
         };
+        if matches!(changed, Changed::Applied { .. }) {
+            self.record(node, |_| State::of(&done.state.siblings));
+        }
         // A repeated answer has an empty context, but its session must see the change
         // (`docs/internals/design/paxos.md`).
         let is_repeated = done.context.is_empty();
@@ -407,6 +417,15 @@ impl Pending {
         }
         let (context, session) = self.seal(node, &done.context, done.state.siblings.known().is_ahead());
         Ok(ChangeReply { changed, token, context, session, receipt: done.receipt })
+    }
+
+    /// Records the write with the state that it has left, if the node records.
+    #[inline]
+    fn record(&mut self, node: &Node<impl Env>, state: impl FnOnce(&Intent) -> State) {
+        if let Some(intent) = self.intent.take() {
+            let made = Made::State(state(&intent));
+            recording::write(node, self.key.stored(), (self.level, self.begun), made, intent.overwrite);
+        }
     }
 
     /// Seals the context of the reply, and the session's context merged with it.

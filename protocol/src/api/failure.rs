@@ -385,6 +385,9 @@ pub enum Reason {
         /// The first entry that the consumer needs.
         position: u64,
     },
+    /// A fault of a test cluster has taken the place of the answer. Since cluster version 22.
+    #[error("the answer was lost, as the test asked")]
+    AnswerLost,
 }
 
 /// The meanings of [`Reason::Unavailable`].
@@ -538,6 +541,7 @@ impl Reason {
             | Self::NoCollection
             | Self::NeedsConsensus
             | Self::Unprocessed { .. }
+            | Self::AnswerLost
             | Self::LimitOfZero => false,
         }
     }

@@ -143,6 +143,12 @@ impl Read {
         self.plan.seen.as_ref()
     }
 
+    /// Whether the read asks all replicas, although its level needs fewer.
+    #[must_use]
+    pub fn is_sampled(&self) -> bool {
+        self.plan.repair_behind
+    }
+
     /// Whether a further reply would enter the read's answer, and so must not lack a chosen state. A local read may
     /// lack a chosen state: only other regions could tell the read what is chosen.
     #[must_use]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_anti_entropy::Removed;
 use quorate_node::coordinator::operation::{Kind, Task};
 use quorate_node::env::{Event, Observer, Step};
+use quorate_protocol::api::recording::{Recorded, State};
 use quorate_protocol::machine::Input;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
@@ -50,6 +51,8 @@ impl Observer for TokioEnv {
             Event::Forwarded(op, level, begun, ending, detail) => {
                 self.explain(&Answered { op, level, begun, micros: self.clock.tick().since(begun), ending, detail })
             }
+            Event::Compared(bucket, level, freshness) => metrics.staleness.count(bucket, level, freshness),
+            Event::Recorded(keyspace, key, event) => self.record(keyspace, key, || event),
             Event::Overloaded => _ = metrics.overloaded.inc(),
             Event::Siblings(level) => metrics.conflict(level),
             Event::Bounded(how) => _ = metrics.bounded_reads.get_or_create(&[("answer", how.name())]).inc(),
@@ -74,6 +77,9 @@ impl TokioEnv {
         self.monitor.sample(answered);
         if self.monitor.by_bucket.load(Ordering::Relaxed) {
             self.metrics.monitor.count_by_bucket(answered);
+        }
+        if self.recorder.is_some() {
+            self.record_answer(answered);
         }
         self.explain(answered);
     }
@@ -108,7 +114,11 @@ impl TokioEnv {
             Step::HintWritten => metrics.hint_stored(task.level),
             Step::HintDropped(target) => self.server().hints_dropped(target, Dropped::Full, 1),
             Step::ProposerStarted(..) => trace.background = Some(self.background.token()),
-            Step::Decided(_, done) => metrics.lin_rounds.observe(f64::from(done.receipt.rounds)),
+            Step::Decided(_, done) => {
+                metrics.lin_rounds.observe(f64::from(done.receipt.rounds));
+                let chosen = || Recorded::Chosen(done.state.token(), State::of(&done.state.siblings));
+                self.record(task.key.stored().bucket(), task.key.name(), chosen);
+            }
             Step::Answering => {
                 trace.repairs.answered();
                 // Take the token before the answer leaves: the client may then stop the node.
@@ -138,7 +148,10 @@ fn observe_background(server: &Server, event: Event<'_, Trace>) {
             }
         }
         Event::Synced(peer, groups, at) => healing.synced(peer, groups, at),
-        Event::Purged(.., is_gone) => _ = metrics.keys_purged.inc_by(is_gone.into()),
+        Event::Purged(key, _, is_gone) => {
+            metrics.keys_purged.inc_by(is_gone.into());
+            node.env.record(key.bucket(), key.key(), || Recorded::Purge);
+        }
         Event::HintsRemoved(_, Removed::Delivered, count) => _ = metrics.hints_replayed.inc_by(count),
         Event::HintsRemoved(peer, Removed::Expired, count) => server.hints_dropped(peer, Dropped::Expired, count),
         Event::HintsRemoved(peer, Removed::GivenUp, count) => {

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use quorate_rpc::admin::{Admin, Faults, PAUSE_MS_MAX};
+use bytes::Bytes;
+use quorate_protocol::OpId;
+use quorate_rpc::admin::{Admin, Faults, PAUSE_MS_MAX, Trap, WriteFault};
 use quorate_rpc::tarpc::context::Context;
 use tokio::runtime::Handle;
 
@@ -34,6 +36,22 @@ impl Admin for AdminService {
 
     async fn initial_faults(self, _: Context) -> Faults {
         self.0.faults.initial.clone()
+    }
+
+    async fn set_trap(self, _: Context, trap: Trap) -> bool {
+        self.0.traps.set(trap)
+    }
+
+    async fn spring_trap(self, _: Context, keys: Vec<Bytes>, op: OpId) -> Option<WriteFault> {
+        self.0.traps.spring(&keys, op)
+    }
+
+    async fn held(self, _: Context) -> usize {
+        self.0.traps.held()
+    }
+
+    async fn release(self, _: Context, op: Option<OpId>) {
+        self.0.traps.release(op);
     }
 
     /// Blocks every thread that runs tasks, as a garbage collector would.

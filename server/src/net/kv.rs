@@ -71,12 +71,15 @@ pub(crate) struct KvService {
 impl KvService {
     /// Begins a call.
     pub(crate) fn begin(&self, message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
+        if self.has_traps() {
+            return Box::pin(self.serve_trapped(message));
+        }
         let is_plain = !self.server.node.env.tracer.is_on() && !matches!(message, KeyValueRequest::Traced { .. });
         if is_plain && self.is_free() { self.serve_call(message) } else { self.begin_in_scope(message) }
     }
 
     #[inline(never)]
-    fn begin_in_scope(&self, mut message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
+    pub(super) fn begin_in_scope(&self, mut message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
         let (tracer, mut given) = (&self.server.node.env.tracer, None);
         if let KeyValueRequest::Traced { parent, call } = message {
             let Some(call) = postcard::from_bytes(&call).ok().filter(KeyValueRequest::is_traceable) else {
@@ -178,7 +181,7 @@ impl KeyValue for KvService {
         let node = self.serving()?;
         let go_together = service::check_batch(node, &writes)?;
         self.server.metrics.batches.inc();
-        if go_together && self.is_free() {
+        if go_together && self.is_free() && !self.has_traps() {
             return Ok(Box::pin(service::write_many(node, writes)).await);
         }
         // Each call owns its request, so the value of a refused write is freed while another write waits.
@@ -338,7 +341,11 @@ impl KeyValue for KvService {
     }
 
     async fn compare(self, _: Context) {
-        self.act("compare with all peers", |server| quorate_node::repair::sync::start_with_all(&server.node)).await;
+        let sync = |server: &Server| {
+            quorate_node::replica::worst_case::end_lag(&server.node);
+            quorate_node::repair::sync::start_with_all(&server.node);
+        };
+        self.act("compare with all peers", sync).await;
     }
 
     async fn scrub(self, _: Context) {

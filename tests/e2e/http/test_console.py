@@ -203,6 +203,14 @@ def test_activity_shows_the_largest_key_and_the_disks(page, cluster):
     check_looks(page)
 
 
+def test_activity_shows_the_reads_that_were_checked_for_staleness(page, cluster):
+    reader = cluster.connect("redis_one")
+    click(page, "Activity", "link")
+    eventually(lambda: [reader("GET", "seat") for _ in range(100)] and page.locator("#stale tbody tr").count())
+    expect(page.locator("#stale tbody")).to_contain_text("default")
+    check_looks(page)
+
+
 def test_hostile_keys_and_values_stay_text(page, cluster):
     put(cluster, f"{HOSTILE}/../?#%+{'w' * 900}".encode() + b"\xff", f"{HOSTILE}\u202e{'w' * 50_000}".encode())
     click(page, "Keys", "link")

@@ -31,6 +31,9 @@ ELSEWHERE = {
     "the change is made, but is not confirmed by": (
         f"{USER_LIST}::test_a_withdrawal_fails_while_a_member_has_not_confirmed_it"
     ),
+    "the answer was lost, as the test asked": (
+        "tests/e2e/consistency/test_worst_case.py::test_one_answer_is_lost_and_the_retry_applies_nothing"
+    ),
     "is encrypted with another key": REFUSED,
     "give a new public key a new place": PUBLIC,
     "a public key only makes backups": PUBLIC,
@@ -141,6 +144,10 @@ CURE_ONLY = {
     "the store failed": (
         "the disk must fail after the database is open, and before the node listens",
         "tests/e2e/manual/test_advice_starts.py::test_a_full_disk_gets_space",
+    ),
+    "cannot record requests": (
+        "the disk must fill up between the start of the command and that of its nodes",
+        "tests/e2e/consistency/test_your_program.py::test_three_kinds_of_keys_are_told_apart",
     ),
     "keys cannot be placed": (
         "the check of the configuration refuses first",

@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 
 import pytest
 
@@ -33,6 +34,7 @@ WITH_A_DEMO = [
     "ranges.md",
     "redis-scripts.md",
     "redis.md",
+    "test-your-level.md",
     "testing.md",
     "transactions.md",
     "types.md",
@@ -62,11 +64,19 @@ ELSEWHERE = {
     "kubernetes.md": "tests/e2e/packaging/test_helm.py",
 }
 
+
+def with_any_times(name):
+    """The table of `compare --run`, with the Python of these tests."""
+    (table,) = re.findall(r"^keys  .*?^\.\.$", read(name), re.M | re.S)
+    return {"'pytest": f"'{sys.executable} -m pytest", table: re.sub(r" +", " ", re.sub(r"[\d.]+[um]s", "..", table))}
+
+
 # What is typed in place of the text of a page, mostly to take less time.
 INSTEAD = {
     # Here and in types.md a request at `one` follows a write, sooner than a reader could type it.
     "README.md": {
         "--faults partition": "--faults partition --seconds 6",
+        **with_any_times("README.md"),
         "put user:kim": "put --level all user:kim",
         # The other two machines are missing. `test_package.py` types this line with all three.
         "--certificate tls/admin.pem": "--certificate tls/admin.pem --timeout 1s  # exit code 6",
@@ -88,6 +98,7 @@ INSTEAD = {
     },
     "live-check.md": {"--duration 1m": "--duration 1s"},
     "performance.md": {"--seconds 10": "--seconds 1", "--ycsb a,b,c,f": "--ycsb a,b,c,f --seconds 1 --keys 1000"},
+    "test-your-level.md": with_any_times("test-your-level.md"),
     "testing.md": {
         "--seeds 2000": "--seeds 5 --from 1",
         "repair-overwrites --seeds 2000": "repair-overwrites --seeds 2000 --from 1 --no-shrink",
@@ -111,6 +122,7 @@ def home(tmp_path):
     """A directory with the files that the pages take for granted."""
     (tmp_path / "kim.jpg").write_bytes(bytes(range(256)))
     (tmp_path / "users.csv").write_text("id,name\n1,Kim\n")
+    (tmp_path / "test_shop.py").write_text(blocks(read("test-your-level.md"))[0][2])
     for program in "job", "make-report":
         (tmp_path / program).symlink_to(shutil.which("true"))
     return tmp_path

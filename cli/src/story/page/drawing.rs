@@ -63,18 +63,11 @@ impl Drawing<'_> {
 
     /// A box over a stretch of time. Without an end it reaches the right edge.
     fn span(&self, class: &str, (begin, end): (Duration, Option<Duration>), text: &str) -> String {
-        let (from, to) = (self.percent(begin), self.percent(end.unwrap_or(self.end)));
-        let width = (to - from).max(0.0);
-        format!("<span class=\"span {class}\" style=\"left:{from:.2}%;width:{width:.2}%\">{}</span>", escaped(text))
+        span(class, [begin, end.unwrap_or(self.end)].map(|moment| self.percent(moment)), text)
     }
 
-    /// A bar with words above it. `words` is HTML.
-    fn row(&self, class: &str, time: (Duration, Option<Duration>), words: &str) -> String {
-        format!(
-            "<div class=\"row {class}\" style=\"--from:{:.2}%\"><p><span>{words}</span></p>{}</div>\n",
-            self.percent(time.0),
-            self.span("", time, ""),
-        )
+    fn row(&self, class: &str, (begin, end): (Duration, Option<Duration>), words: &str) -> String {
+        row(class, [begin, end.unwrap_or(self.end)].map(|moment| self.percent(moment)), words)
     }
 
     fn axis(&self, step: Duration) -> String {
@@ -148,8 +141,20 @@ fn since_begin<'a>(run: &Run, copies: &'a Copies) -> &'a [(Duration, Vec<String>
     &copies.seen[copies.seen.partition_point(|(since, _)| *since <= run.begin).saturating_sub(1)..]
 }
 
+/// A box between two percentages of its lane.
+fn span(class: &str, [from, to]: [f64; 2], text: &str) -> String {
+    let width = (to - from).max(0.0);
+    format!("<span class=\"span {class}\" style=\"left:{from:.2}%;width:{width:.2}%\">{}</span>", escaped(text))
+}
+
+/// A bar with words above it. `words` is HTML.
+pub(crate) fn row(class: &str, place @ [from, _]: [f64; 2], words: &str) -> String {
+    let bar = span("", place, "");
+    format!("<div class=\"row {class}\" style=\"--from:{from:.2}%\"><p><span>{words}</span></p>{bar}</div>\n")
+}
+
 /// A name, and beside it a track over time. `track` is HTML.
-fn lane(class: &str, name: &str, track: &str) -> String {
+pub(crate) fn lane(class: &str, name: &str, track: &str) -> String {
     format!("<div class=\"lane {class}\"><b>{}</b><div class=\"track\">\n{track}</div></div>\n", escaped(name))
 }
 

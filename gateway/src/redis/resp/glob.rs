@@ -1,7 +1,8 @@
 //! Glob patterns of `KEYS` and `SCAN`: `*`, `?`, `[a-c]`, `[^a]`, and `\` before a byte that means itself.
 
 /// Takes at most as many steps as the product of both lengths.
-pub(crate) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
+#[must_use]
+pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
     // The pattern after the last star, and where in the text that was tried.
     let mut star = None;
     while let [byte, rest @ ..] = text {

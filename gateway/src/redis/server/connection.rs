@@ -314,6 +314,9 @@ impl Connection {
         }
         let db = self.session.transaction.selected.unwrap_or(self.session.db);
         self.session.caller.check_rights(db, command, &args)?;
+        if self.session.caller.gateway.node.records() {
+            self.session.record(db, command, &args);
+        }
         if self.session.transaction.is_open() && !command.is_never_queued() {
             let queued = self.session.transaction.queue(&self.session.caller, command, args)?;
             self.answer(Ok(queued));

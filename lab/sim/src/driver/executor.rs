@@ -119,6 +119,8 @@ impl Executor {
             read_repair_chance: f64::from(options.node.background_repair_permille) / 1_000.0,
             fallback_keys_max: options.node.fallback_keys_max,
             shards: 1,
+            worst_case_lag: options.worst_case_lag,
+            records: false,
             overrides: Some(Arc::clone(&overrides)),
         };
         let handle = Handle { options: Rc::new(options.clone()), now: Rc::default(), lent: Rc::default() };

@@ -84,6 +84,7 @@ pub(super) fn options(cast: &Cast) -> Options {
         },
         core: CoreOptions { defect: cast.defect, state_bytes_max, awkward },
         is_scripted: true,
+        worst_case_lag: None,
         version: cast.version.map(quorate_protocol::ProtocolVersion),
     }
 }
