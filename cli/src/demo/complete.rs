@@ -135,7 +135,7 @@ mod tests {
         for (line, offer) in [
             ("ge", "get "),
             ("!ge", "!get "),
-            ("re", "restart |resume |remove |replace |region "),
+            ("re", "restart |resume |remove |replace |region |release "),
             ("help si", "help siblings "),
             ("get c", "get cart:7 "),
             ("get cart:7 --l", "get cart:7 --level "),

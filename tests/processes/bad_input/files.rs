@@ -112,7 +112,7 @@ async fn input_beyond_a_limit_gets_a_short_refusal() {
         (&format!("yes '# comment' | {configuration}"), "limit of 1 MiB"),
         (&format!("(echo a=; yes [ | head -50000) | tr -d '\\n' | {configuration}"), "not valid TOML"),
         (&format!("seq -f 'a%g = 1' 500 | {configuration}"), "more errors are not shown"),
-        ("q get a --session /dev/zero", "limit of 128 MiB"),
+        ("q get a --session /dev/zero", "limit of 192 MiB"),
         ("q get a --authority /dev/zero", "limit of 16 MiB"),
         ("seq -f 'put k%g 1' 100000 | q txn", "1 to 1024 keys"),
         ("yes 'push log 1' | head -150000 | q txn", "entries"),
