@@ -174,7 +174,7 @@ pub struct Options {
     /// Whether the run leaves nothing to chance: every draw during the run takes the lowest number.
     pub(crate) is_scripted: bool,
     /// The lag in microseconds, if the nodes play the worst case. No seed draws one.
-    pub worst_case_lag: Option<u64>,
+    pub(crate) worst_case_lag: Option<u64>,
     /// The cluster version of a script, if that is not the newest.
     pub(crate) version: Option<ProtocolVersion>,
 }
@@ -323,6 +323,12 @@ impl Options {
     /// deadline.
     pub(crate) fn far_micros(&self) -> u64 {
         self.random_of("distance", 0).pick(&[0, 5_000, 20_000, 60_000]).min(self.client.deadline_micros / 60)
+    }
+
+    /// Makes the nodes play the worst case. As on real nodes, syncs then run all the time: they alone bring a chosen
+    /// state to a proposer that has refused its own proposal.
+    pub fn play_worst_case(&mut self, lag_micros: u64) {
+        (self.worst_case_lag, self.node.compares) = (Some(lag_micros), true);
     }
 
     /// Returns the deadline of a client's operations. The run's own clients judge liveness, so their deadline is never

@@ -366,9 +366,9 @@ fn handed_off(world: &World) -> Option<Violation> {
         (live, purged.left_in(held.context()))
     };
     // A state that its proposer gave up on, and that others found to be chosen, has reached only a majority. And a node
-    // that falls behind the ring epoch refuses its own proposals: nobody keeps a hint for those.
-    let may_miss_chosen =
-        world.tally.marks.contains_key(&Mark::OutcomeUnknown) || world.options.faults.contains(&FaultKind::EpochLag);
+    // that falls behind the ring epoch, or plays the worst case, refuses its own proposals: they get no hint.
+    let refuses_own = world.options.faults.contains(&FaultKind::EpochLag) || world.options.worst_case_lag.is_some();
+    let may_miss_chosen = refuses_own || world.tally.marks.contains_key(&Mark::OutcomeUnknown);
     for key in keys(world).filter(|key| !(may_miss_chosen && world.options.is_linearizable(*key))) {
         let homes: Vec<NodeId> = world.homes[usize::from(key.0)].iter().collect();
         if let Some(home) = homes.iter().find(|home| record(home, &key) != record(&homes[0], &key)) {

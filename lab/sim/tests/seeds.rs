@@ -70,7 +70,7 @@ fn nodes_that_play_the_worst_case_break_no_promise() {
     for traffic in [Eventual, Linearizable, Mixed, Types, Scan, Transactions, Membership, Regions] {
         for seed in 1..=20 {
             let mut options = Options::draw(seed, Limits { traffic: Some(traffic), ..Limits::default() });
-            options.worst_case_lag = Some(100_000);
+            options.play_worst_case(100_000);
             assert_eq!(simulate(&options, false).violations, [], "{traffic}, seed {seed}");
         }
     }
