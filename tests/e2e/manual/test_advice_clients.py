@@ -191,9 +191,10 @@ def test_the_bytes_of_a_collection_are_corrected(shop):
 
 def test_a_full_session_is_followed_by_another(shop):
     shop.do("get key:1 --session full")
-    context = (shop.home / "full").read_text().split()[-1]
-    with open(shop.home / "full", "a") as file:
-        file.writelines(f"default {base64.urlsafe_b64encode(b'%06d' % it).decode()} {context}\n" for it in range(65535))
+    lines = base64.urlsafe_b64decode((shop.home / "full").read_text().strip().removeprefix("s1.") + "==")
+    keys = (base64.urlsafe_b64encode(b"%06d" % it) for it in range(65535))
+    lines += b"".join(b"default %s %s\n" % (key, lines.split()[4]) for key in keys)
+    (shop.home / "full").write_bytes(b"s1." + base64.urlsafe_b64encode(lines).rstrip(b"="))
     shop.refuses("put more v --session full", "keys, the most it may; begin another one")
     shop.do("get more", code=3)
     shop.do("put more v --session another")
