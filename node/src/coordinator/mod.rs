@@ -647,6 +647,9 @@ impl<E: Env> Running<E> {
             }
             task.held.take(memory, reply, bytes, (task.kind == Kind::Propose).then(|| task.location.homes.len()));
             task.expand(*from == effects.node.me(), reply);
+            if effects.node.settings.worst_case_lag.is_some() {
+                replica::worst_case::note_reply(effects.node, task.key.stored(), *from, reply);
+            }
             if let (Some(comparison), ReplicaReply::State { siblings }) = (&mut task.comparison, &*reply) {
                 comparison.replied(*from, siblings);
             }

@@ -179,12 +179,15 @@ fn worst_coordinator(node: &Node<impl Env>, key: &Key, quorum: &WriteQuorum) -> 
 #[cold]
 pub(super) fn is_withheld<E: Env>(node: &Node<E>, task: &Task<E::Trace>, to: NodeId, request: &ReplicaRequest) -> bool {
     let (key, homes) = (task.key.stored(), &task.location.homes);
-    let needed = match task.kind {
+    let needed = match (task.kind, request) {
         _ if key.bucket() == register::BUCKET || !request.is_mutation() => return false,
-        Kind::Read if !task.level.is_strict() => return true,
-        Kind::Read => Needed::at(task.level, Access::Read, homes),
-        Kind::Write => Needed::at(task.level, Access::Write, homes),
-        Kind::LinearizableRead | Kind::Propose => Ok(Needed::majority(homes)),
+        (_, ReplicaRequest::Paxos { request, .. }) => {
+            return !worst_case::acceptors(node, key, homes, request).contains(&to);
+        }
+        (Kind::Read, _) if !task.level.is_strict() => return true,
+        (Kind::Read, _) => Needed::at(task.level, Access::Read, homes),
+        (Kind::Write, _) => Needed::at(task.level, Access::Write, homes),
+        (Kind::LinearizableRead | Kind::Propose, _) => Ok(Needed::majority(homes)),
     };
     needed.is_ok_and(|needed| !worst_case::recipients(node, key, homes, needed).contains(&to))
 }

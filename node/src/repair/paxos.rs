@@ -54,6 +54,7 @@ pub async fn run(node: &Node<impl Env>) {
 
 /// Finishes the keys that have waited for long enough at `now`. One that fails stays noted.
 pub async fn finish_due(node: &Node<impl Env>, now: Tick) {
+    crate::replica::worst_case::serve_due_notices(node, now);
     let (layout, me) = (node.layout(), node.me());
     let due = node.undecided().due(now, |key| Some(rank(&layout.of_part(key.part())?.homes, me)));
     if due.is_empty() {

@@ -287,6 +287,9 @@ pub(crate) fn assign(
     }
     node.env.observe(Event::Minting(key, role));
     super::worst_case::note_write(node, key);
+    if matches!(level, Level::Any | Level::One | Level::Counts { w: 1, .. }) {
+        super::worst_case::note_ahead(node, key, node.me());
+    }
     let minted = node.with_record_and_pages(key, set, |records, store| {
         Ok(records.mint(store, key, minter, write, is_late, &mut notes))
     });

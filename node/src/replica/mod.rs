@@ -56,6 +56,11 @@ pub(crate) fn serve_at(
     is_hint: bool,
     now: Tick,
 ) -> Served {
+    if node.settings.worst_case_lag.is_some()
+        && let Some(served) = worst_case::delay_notice(node, key, request)
+    {
+        return served;
+    }
     if delta_of_command(request).is_some() && node.storage.pages.is_far_behind(key, Shape::of(node.options())) {
         return Served::refused(Refusal::Overloaded);
     }

@@ -63,7 +63,7 @@ pub struct Timing {
     pub level: Level,
     /// The time from the request's arrival to its answer.
     pub micros: u64,
-    /// The same without the detours of a worst-case cluster, which asks other replicas than the nearest.
+    /// `micros` without the detours of a worst-case cluster, which asks other replicas than the nearest.
     pub latency_micros: u64,
 }
 

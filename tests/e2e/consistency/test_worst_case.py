@@ -29,8 +29,6 @@ NODES = "n1", "n2", "n3"
 PATIENT = {"timeout": PATIENCE, "connect_timeout": PATIENCE, "hedging": False}
 # How many of the three replicas each level waits for.
 REPLICAS = {"one": 1, "r2w2": 2, "quorum": 2, "linearizable": 2, "all": 3}
-# A read at `r2w2` races with the notice that Paxos has chosen a write, so both answers occur.
-PAIRS = [pair for pair in itertools.product(REPLICAS, REPLICAS) if pair != ("linearizable", "r2w2")]
 
 
 @pytest.fixture(scope="module")
@@ -51,7 +49,7 @@ def missed(write, read):
     return eventually(once)[0]
 
 
-@pytest.mark.parametrize(("written", "level"), PAIRS)
+@pytest.mark.parametrize(("written", "level"), list(itertools.product(REPLICAS, REPLICAS)))
 def test_a_read_misses_exactly_the_writes_that_its_level_may_miss(cluster, written, level):
     for writer, reader in zip(NODES, random.sample(NODES, 3), strict=True):
         w, r = cluster.client_at(writer, level=written, **PATIENT), cluster.client_at(reader, level=level, **PATIENT)
@@ -61,7 +59,21 @@ def test_a_read_misses_exactly_the_writes_that_its_level_may_miss(cluster, writt
             (lambda key, w=w: w.put(key, "yes"), lambda key, r=r: list(r.scan(key))),
         ]
         found = [missed(*kind) for kind in kinds]
-        assert found == [REPLICAS[written] + REPLICAS[level] <= 3] * 3, (writer, reader)
+        # A weak read does not look for a write that its replicas have accepted, but do not know to be chosen.
+        may_miss = REPLICAS[written] + REPLICAS[level] <= 3 or (written, level) == ("linearizable", "r2w2")
+        assert found == [may_miss] * 3, (writer, reader)
+
+
+@pytest.mark.parametrize("written", REPLICAS)
+def test_a_linearizable_change_misses_exactly_the_writes_that_it_may_miss(cluster, written):
+    for writer, changer in itertools.product(NODES, NODES):
+        w, c = cluster.client_at(writer, level=written, **PATIENT), cluster.client_at(changer, **PATIENT)
+        kinds = [
+            (lambda key, w=w: w.put(key, "7"), lambda key, c=c: c.incr(key) == 8),
+            (lambda key, w=w: w.put(key, "Ann"), lambda key, c=c: not c.cas(key, "Bob", expect=None)),
+            (lambda key, w=w: w.list(key).push("job"), lambda key, c=c: c.list(key).pop()),
+        ]
+        assert [missed(*kind) for kind in kinds] == [written == "one"] * 3, (writer, changer)
 
 
 def test_neither_a_repair_nor_a_background_sync_brings_a_write_before_the_lag(cluster):
@@ -79,6 +91,24 @@ def test_neither_a_repair_nor_a_background_sync_brings_a_write_before_the_lag(cl
         return all(found)
 
     eventually(arrived)
+
+
+@pytest.mark.parametrize("node", NODES)
+def test_a_watch_does_not_wait_for_the_lag(cluster, node):
+    def once():
+        key, kv = os.urandom(8).hex(), cluster.client_at(node, **PATIENT)
+        kv.put(key, "old")
+        changes = iter(kv.watch(key))
+        next(changes)
+        with ThreadPoolExecutor() as threads:
+            change = threads.submit(next, changes)
+            time.sleep(0.2)  # The watch should be waiting at the replicas.
+            began = time.monotonic()
+            kv.put(key, "new")
+            change.result()
+        return time.monotonic() - began < 0.5
+
+    eventually(once)
 
 
 def test_the_next_replica_takes_the_place_of_a_dead_one():
