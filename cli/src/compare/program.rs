@@ -81,7 +81,8 @@ pub(super) async fn compare(
     let report = Report::new(line, runs);
     let json = serde_json::to_string_pretty(&report).expect("a report has text keys and plain values");
     for (path, text) in [(page.with_extension("json"), json), (page.clone(), page::render(&report))] {
-        std::fs::write(&path, text).map_err(written(&path))?;
+        // A full disk must not lose the result of a long run.
+        std::fs::write(&path, text).map_err(written(&path)).inspect_err(|_| output::note(&report))?;
     }
     match format {
         Output::Json => output::print_json(&report.fields(&page))?,

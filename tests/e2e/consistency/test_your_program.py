@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -121,9 +122,37 @@ requests.put(f"{url}/kv/own/key", "x"), requests.get(f"{url}/kv/own/key").raise_
 
 @pytest.mark.alone
 def test_pops_expiry_and_buckets_with_a_level_get_the_right_verdict(tmp_path):
-    compare(tmp_path, python(tmp_path, COMMANDS), "--levels=quorum,one")
+    table = compare(tmp_path, python(tmp_path, COMMANDS), "--levels=quorum,one").stdout
+    assert re.search(r"^own/key .* linearizable, as it has$", table, re.M), table
+    assert re.search(r"^pops +1 change missed a write, \S+ +ok, \S+ +quorum$", table, re.M), table
     needs = {keys: level for keys, (level, _) in report(tmp_path)[0].items()}
     assert needs == {"waits": "quorum", "pops": "quorum", "expired": "one", "count": "one", "own/key": "one"}
+
+
+MERGES = """
+import os, quorate
+kv = quorate.Client(os.environ["QUORATE_CLUSTER"], timeout=30)
+context = kv.read("cart").context
+kv.put("cart", "eggs", context=context), kv.put("cart", "jam", context=context), kv.read("cart")
+"""
+
+
+@pytest.mark.alone
+def test_a_level_at_which_only_the_command_fails_is_not_advised(tmp_path):
+    program = python(tmp_path, MERGES, installed_python())
+    table = compare(tmp_path, program).stdout
+    assert re.search(r"^cart .* quorum, and a merge$", table, re.M) and "failed at linearizable" in table, table
+
+
+def test_a_group_whose_requests_all_failed_gets_no_level(tmp_path):
+    command = f"until ! {QUORATE} put up 1 --level all; do sleep 0.1; done; ! {QUORATE} put a 1 --level all"
+    table = compare(tmp_path, command, "--faults=kill:n3@0s-50s", "--seconds=60", "--levels=one").stdout
+    assert "unknown: all requests failed" in table and report(tmp_path)[0]["a"] == (None, False)
+
+
+def test_the_table_is_shown_if_the_report_cannot_be_written(tmp_path):
+    said = compare(tmp_path, f"{QUORATE} put a 1; mkdir quorate-report/report.json", "--levels=one", code=1).stderr
+    assert "one, in this run" in said and "cannot write" in said
 
 
 def test_a_command_that_sends_nothing_is_run_once_and_shows_its_output(tmp_path):

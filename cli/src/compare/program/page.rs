@@ -1,5 +1,5 @@
 //! The report on a program as one page that opens from disk: the table, and a drawing of a stale read of each group.
-//! It looks like the page of a story.
+//! The page has the style and the drawing of a story's page.
 
 use quorate_lab::compare::program::judge::StaleRead;
 use quorate_protocol::api::failure::Micros;

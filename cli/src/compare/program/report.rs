@@ -1,7 +1,8 @@
 //! The report on a program: for each group of keys, what it has met at each level, and what it needs.
 //!
 //! A group needs the first level at which it has met no stale read, exposed change, siblings or lost update. A level
-//! at which the program never came to read the group shows nothing, and so does not count.
+//! does not count if the program never came to read the group there, or if the command failed there although it had
+//! passed at a weaker level.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -49,17 +50,39 @@ pub(super) struct Need {
     level: Option<Level>,
     /// Whether the program reads these keys and then overwrites them without a condition.
     condition: bool,
+    /// Whether reads at that level find siblings, which the program must merge.
+    merge: bool,
+    /// The levels of the group's requests, if no default has changed them: their bucket or the program names them.
+    own_levels: Vec<Level>,
 }
 
 impl Need {
     fn of(keys: &str, runs: &[Run]) -> Self {
-        let all = || runs.iter().filter_map(|run| Some((run.level, run.groups.get(keys)?)));
+        let all = || runs.iter().filter_map(|run| Some((run, run.groups.get(keys)?)));
         let is_read = all().any(|(_, found)| found.reads > 0);
-        let is_enough =
-            |it: &Findings| it.stale + it.exposed + it.siblings + it.lost_updates == 0 && (it.reads > 0 || !is_read);
-        let level = all().find(|(_, found)| is_enough(found)).map(|(level, _)| level);
-        Self { keys: keys.to_owned(), level, condition: all().any(|(_, found)| found.risky > 0) }
+        let is_tested = |it: &Findings| it.reads > 0 || (it.writes > 0 && !is_read);
+        let fresh = || {
+            let counted = all().filter(|(run, found)| is_tested(found) && !is_set_back(run, runs));
+            counted.filter(|(_, found)| found.stale + found.exposed + found.lost_updates == 0)
+        };
+        let enough = fresh().find(|(_, found)| found.siblings == 0).or_else(|| fresh().next());
+        let levels = all().next().map(|(_, found)| found.levels.clone()).unwrap_or_default();
+        let is_same = |it: &Findings| it.levels.len() == levels.len() && it.levels.iter().all(|it| levels.contains(it));
+        let is_fixed = all().all(|(_, found)| is_same(found)) && all().any(|(run, _)| !levels.contains(&run.level));
+        Self {
+            keys: keys.to_owned(),
+            level: enough.map(|(run, _)| run.level),
+            condition: all().any(|(_, found)| found.risky > 0),
+            merge: enough.is_some_and(|(_, found)| found.siblings > 0),
+            own_levels: if is_fixed { levels } else { Vec::new() },
+        }
     }
+}
+
+/// Whether the command has failed in this run, although it had passed at a weaker level.
+fn is_set_back(run: &Run, runs: &[Run]) -> bool {
+    let mut weaker = runs.iter().take_while(|other| other.level != run.level);
+    run.ending != Ending::Passed && weaker.any(|other| other.ending == Ending::Passed)
 }
 
 impl Report {
@@ -105,11 +128,17 @@ impl Report {
 
     fn told(&self, need: &Need) -> String {
         let is_first = self.runs.first().map(|run| run.level) == need.level;
-        match (need.level, need.condition) {
-            (_, true) => CURE.to_owned(),
-            (Some(level), false) if is_first => format!("{level}, in this run"),
-            (Some(level), false) => level.to_string(),
-            (None, false) => "more than a default".to_owned(),
+        let mut found = self.runs.iter().filter_map(|run| run.groups.get(&need.keys));
+        let own = Vec::from_iter(need.own_levels.iter().map(Level::to_string)).join(" and ");
+        match need.level {
+            _ if need.condition => CURE.to_owned(),
+            _ if found.all(|it| it.reads + it.writes == 0) => "unknown: all requests failed".to_owned(),
+            Some(_) if !own.is_empty() => format!("{own}, as it has"),
+            None if !own.is_empty() => format!("more than {own}, which it has"),
+            Some(level) if need.merge => format!("{level}, and a merge"),
+            Some(level) if is_first => format!("{level}, in this run"),
+            Some(level) => level.to_string(),
+            None => "more than a default".to_owned(),
         }
     }
 
@@ -127,9 +156,14 @@ impl Report {
                      If the write depends on the read, a rival's update in between is lost, at every level."
                 )
             }),
-            has(|need| need.level.is_none() && !need.condition).then(|| {
-                "more than a default: requests name a weak level or write with a context, or all these levels are weak."
-                    .to_owned()
+            self.needs.iter().any(|need| self.told(need) == "more than a default").then(|| {
+                "more than a default: some requests name a weak level, or all these levels are weak.".to_owned()
+            }),
+            has(|need| !need.own_levels.is_empty()).then(|| {
+                "A level that a group has comes from its bucket or its requests, not from the default.".into()
+            }),
+            self.runs.iter().find(|run| is_set_back(run, &self.runs)).map(|Run { level, .. }| {
+                format!("The command failed at {level} but passed at a weaker level; its output at {level} says why.")
             }),
             Some("The table shows what this run did. Requests that it did not send may need more.".to_owned()),
             Some("It names default levels: keep the levels and the sessions that the program asks for.".to_owned()),
@@ -142,14 +176,14 @@ impl Report {
 fn cell(found: &Findings) -> String {
     let anomalies = [
         (found.stale, format!("{} of {} stale", found.stale, Count(found.reads, "read"))),
-        (found.exposed, format!("{} may miss a write", Count(found.exposed, "change"))),
+        (found.exposed, format!("{} missed a write", Count(found.exposed, "change"))),
         (found.lost_updates, Count(found.lost_updates, "lost update").to_string()),
         (found.siblings, format!("{} with siblings", Count(found.siblings, "read"))),
         (found.failures, Count(found.failures, "failure").to_string()),
     ];
     let mut parts = Vec::from_iter(anomalies.into_iter().filter(|(count, _)| *count > 0).map(|(_, text)| text));
     if parts.is_empty() {
-        parts.push(if found.reads > 0 { "ok" } else { "not read" }.to_owned());
+        parts.push(if found.reads + found.changes > 0 { "ok" } else { "not read" }.to_owned());
     }
     parts.extend(found.latency_micros.map(|micros| Micros(micros).to_string()));
     parts.join(", ")

@@ -4,7 +4,7 @@
 //!   after a delete or an expiry is fresh: it has the right answer. The reads of the Redis gateway for a command such
 //!   as `BLPOP` count too, because they decide its result.
 //! - A linearizable change is *exposed* if it depends on the key's state, and follows a write that one replica has
-//!   acknowledged. Paxos may then choose a majority without that replica, which the worst case does not play.
+//!   acknowledged. The worst case then chooses a majority without that replica, so the change misses the write.
 //! - A scan counts as one read of each group whose written keys it covers.
 //! - A write is *risky* if it overwrites a key without a condition, within [`RISK_MICROS`] after its client has read
 //!   the key. It *loses an update* if it also undoes an acknowledged write that this read had lacked.
@@ -43,7 +43,11 @@ pub struct Findings {
     pub siblings: u64,
     /// The writes that were acknowledged.
     pub writes: u64,
-    /// The linearizable changes that could have missed a weak write.
+    /// The writes whose result depended on the key's state, such as `INCR`.
+    pub changes: u64,
+    /// The levels of the reads and writes, in the order of their first use.
+    pub levels: Vec<Level>,
+    /// The linearizable changes that missed a weak write.
     pub exposed: u64,
     /// The writes without a condition that followed a read of their key.
     pub risky: u64,
@@ -57,6 +61,19 @@ pub struct Findings {
     pub example: Option<StaleRead>,
     #[serde(skip)]
     latencies: Vec<u64>,
+}
+
+impl Findings {
+    fn note(&mut self, timing: Timing) {
+        self.latencies.push(timing.latency_micros);
+        self.note_level(timing.level);
+    }
+
+    fn note_level(&mut self, level: Level) {
+        if !self.levels.contains(&level) {
+            self.levels.push(level);
+        }
+    }
 }
 
 /// A stale read, and the first write that it missed. Times are microseconds since the write began.
@@ -144,7 +161,7 @@ pub fn judge(mut lines: Vec<Line>, group_of: impl Fn(&str, &[u8]) -> String) -> 
                 key.partition = Some(partition);
                 let state = state_of(made, (keyspace, &name), &chosen);
                 let findings = groups.entry(key.group.clone()).or_default();
-                findings.latencies.push(timing.latency_micros);
+                findings.note(timing);
                 key.write(Write { call: end.saturating_sub(micros), end, level, state, overwrite }, findings);
             }
             Recorded::Failure => groups.entry(key.group.clone()).or_default().failures += 1,
@@ -177,7 +194,7 @@ impl Key {
         let findings = groups.entry(self.group.clone()).or_default();
         findings.reads += 1;
         findings.siblings += u64::from(values > 1);
-        findings.latencies.push(timing.latency_micros);
+        findings.note(timing);
         if let Some(write) = self.missed(read.call, &read).next() {
             findings.stale += 1;
             findings.example.get_or_insert_with(|| StaleRead {
@@ -208,6 +225,7 @@ impl Key {
                 && last.end + RISK_MICROS > write.call
         };
         let depends = write.level == Level::Linearizable && write.overwrite.is_none();
+        findings.changes += u64::from(depends);
         findings.exposed += u64::from(depends && self.written_before(write.call).last().is_some_and(is_fragile));
         let open = self.open_reads.entry(client).or_default();
         let read = open.iter().rposition(|read| read.end <= write.call).map(|position| open.remove(position));
@@ -290,6 +308,7 @@ fn judge_scan(
     for (group, is_stale) in is_stale {
         let findings = groups.entry(group.to_owned()).or_default();
         findings.reads += 1;
+        findings.note_level(timing.level);
         findings.stale += u64::from(is_stale);
     }
 }
