@@ -17,7 +17,7 @@
 //!
 //! **Invariants**
 //! - Each key is named in one place, the `read` function of its section; valid keys, suggestions and `config show`
-//!   follow from it. The reference file `docs/manual/configuration.toml` shows the defaults, and a test checks them.
+//!   follow from it. The reference file `docs/reference/configuration.toml` shows the defaults, and a test checks them.
 //! - A value written by the user is never changed silently: outside its range it is refused.
 //! - A secret is in no error, in no rendered text, and in no `Debug` of either; only [`Sources`] hold it as written.
 //!

@@ -1,11 +1,11 @@
-//! The reference file `docs/manual/configuration.toml` is held against the code: it parses, it names every key, it
+//! The reference file `docs/reference/configuration.toml` is held against the code: it parses, it names every key, it
 //! shows the real defaults, and it explains each of them.
 
 use std::collections::BTreeSet;
 
 use quorate_config::{Config, SourceFile, Sources};
 
-const REFERENCE: &str = include_str!("../../docs/manual/configuration.toml");
+const REFERENCE: &str = include_str!("../../docs/reference/configuration.toml");
 
 /// The least that a cluster of three nodes has to write; everything else is default.
 const MINIMAL: &str = r#"
@@ -38,7 +38,7 @@ fn the_configuration_of_the_readme_is_right_and_brings_no_warning() {
 }
 
 fn config(text: &str) -> Config {
-    let file = SourceFile { path: "docs/manual/configuration.toml".into(), text: text.to_owned() };
+    let file = SourceFile { path: "docs/reference/configuration.toml".into(), text: text.to_owned() };
     Config::from_sources(Sources { file: Some(file), ..Sources::default() }).unwrap_or_else(|errors| panic!("{errors}"))
 }
 

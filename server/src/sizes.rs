@@ -1,4 +1,4 @@
-//! Memory budget: the sizes that follow from `node.memory` and the cores. `docs/internals/capacity.md` has them as a
+//! Memory budget: the sizes that follow from `node.memory` and the cores. `docs/reference/capacity.md` has them as a
 //! table.
 //!
 //! A size that has a setting of its own follows that setting, and changes no other size. The rest of the budget is for

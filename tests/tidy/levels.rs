@@ -12,7 +12,7 @@ use super::tree::Violation;
 const LISTS: [(&str, &[&str]); 8] = [
     ("cli/src/demo/command.rs", &[]),
     ("config/src/setting.rs", &["any"]),
-    ("docs/manual/configuration.toml", &["any"]),
+    ("docs/reference/configuration.toml", &["any"]),
     ("docs/manual/levels.md", &[]),
     ("gateway/src/console/faults/lanes.js", &["any", "rXwY", "all"]),
     ("gateway/src/console/parts.js", &["any", "rXwY"]),

@@ -23,7 +23,7 @@ storage:
   # Default: the default class of the Kubernetes cluster.
   className: ""
 
-# Keys of docs/manual/configuration.toml, by section: {store: {block_cache: 1 GiB}, bucket: [{name: carts}]}. A change
+# Keys of docs/reference/configuration.toml, by section: {store: {block_cache: 1 GiB}, bucket: [{name: carts}]}. A change
 # restarts the pods, one at a time. The default of cluster.id is NAME.NAMESPACE.
 config: {}
 

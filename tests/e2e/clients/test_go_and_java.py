@@ -1,4 +1,4 @@
-"""The two programs of docs/internals/go-and-java-shop.md stay exact through unknown outcomes and broken connections.
+"""The two programs of docs/reference/go-and-java-shop.md stay exact through unknown outcomes and broken connections.
 
 Debian has no Jedis, so the Java program runs with the stand-in in `jedis/`. Debian 12 has go-redis 5, so the Go program
 is adapted to that version, unless GOPATH has version 9.

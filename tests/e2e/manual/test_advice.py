@@ -1,4 +1,4 @@
-"""The cures of `docs/manual/errors.md` for refused requests and logins work."""
+"""The cures of `docs/reference/errors.md` for refused requests and logins work."""
 
 import contextlib
 import os

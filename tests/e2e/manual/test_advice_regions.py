@@ -1,4 +1,4 @@
-"""The cures of `docs/manual/errors.md` for regions work."""
+"""The cures of `docs/reference/errors.md` for regions work."""
 
 import itertools
 import os

@@ -88,7 +88,7 @@ def test_each_message_is_on_the_page():
         assert len(meant) == 1, f"`{quoted}` must be part of one message, and is part of {meant or 'none'}"
         explained |= meant
     missing = sorted(said - explained - WRAPPERS)
-    assert not missing, "docs/manual/errors.md and docs/internals/rare-errors.md lack:\n" + "\n".join(missing)
+    assert not missing, "docs/reference/errors.md and docs/reference/rare-errors.md lack:\n" + "\n".join(missing)
 
 
 def test_each_exit_code_is_on_the_page():

@@ -85,7 +85,7 @@ def unknown(query, metrics):
 def test_the_files_are_current(metrics, tmp_path):
     folder = ROOT if os.environ.get("REWRITE") else tmp_path
     subprocess.run([ROOT / "scripts/build-monitoring", folder], input=metrics, text=True, check=True)
-    for name in ["packaging/monitoring/dashboard.json", "packaging/monitoring/alerts.yml", "docs/manual/alerts.md"]:
+    for name in ["packaging/monitoring/dashboard.json", "packaging/monitoring/alerts.yml", "docs/reference/alerts.md"]:
         assert (ROOT / name).read_text() == (folder / name).read_text(), "write it anew with REWRITE=1"
 
 
@@ -93,7 +93,7 @@ def test_alerts_and_panels_name_only_what_exists(metrics):
     rules = yaml.safe_load((ROOT / "packaging/monitoring/alerts.yml").read_text())["groups"][0]["rules"]
     panels = json.loads((ROOT / "packaging/monitoring/dashboard.json").read_text())["panels"]
     queries = [part["expr"] for part in rules + [target for panel in panels for target in panel.get("targets", [])]]
-    advised = re.findall(r"`(quorate_\w+)`", (ROOT / "docs/manual/alerts.md").read_text())
+    advised = re.findall(r"`(quorate_\w+)`", (ROOT / "docs/reference/alerts.md").read_text())
     assert len(queries) > 50
     assert not {query: wrong for query in queries if (wrong := unknown(query, metrics))}
     assert not [name for name in advised if f"# TYPE {name} " not in metrics]

@@ -1,4 +1,4 @@
-"""Each line of `docs/internals/threat-model.md`, on real nodes with TLS."""
+"""Each line of `docs/reference/threat-model.md`, on real nodes with TLS."""
 
 import base64
 import contextlib

@@ -1,4 +1,4 @@
-"""A cluster that holds keys, and the steps that the cures of `docs/manual/errors.md` are made of."""
+"""A cluster that holds keys, and the steps that the cures of `docs/reference/errors.md` are made of."""
 
 import contextlib
 import itertools

@@ -1,4 +1,4 @@
-// A stand-in for the part of Jedis that docs/internals/go-and-java-shop.md uses: one connection, which speaks RESP2
+// A stand-in for the part of Jedis that docs/reference/go-and-java-shop.md uses: one connection, which speaks RESP2
 // and never retries.
 package redis.clients.jedis;
 
