@@ -1,4 +1,7 @@
-//! Change log: the keys that have changed in one part at one replica. It lies in the table of the [index].
+//! Change log: the stored format of a replica's list of changed keys, which change feeds read.
+//!
+//! A replica has one log for each *part*, which is one bucket in one partition. The rows lie in the table of the
+//! [index]. An entry's *position* is its boot id and write number.
 //!
 //! ```text
 //! | l | part | 0 |                               ->  the id of the feed
@@ -6,8 +9,9 @@
 //! | l | part | 2 | boot, u32 BE | write, u64 BE |  ->  key
 //! ```
 //!
-//! A log exists while both of its first rows do. Only a new log gets the first row. So a wipe or an emptied table ends
-//! the log, even if a trim was under way. Positions only grow, so a new log starts above all that its node has named.
+//! A log exists while both of its first rows do. Only a new log gets the first row. So a log ends when its part is
+//! wiped or the table is emptied, even if old entries were being trimmed just then. Positions only grow, so a new log
+//! starts above every position that its node has ever reported.
 
 use quorate_protocol::BootId;
 use quorate_protocol::api::feed::LogPosition;

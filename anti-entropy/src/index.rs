@@ -1,4 +1,7 @@
-//! Repair index: finds the keys that a job needs, without reading other records.
+//! Repair index: a secondary index, by which background jobs find the keys that they need without reading all records.
+//!
+//! The table shows each kind of entry, and the jobs that use it. A *part* is one bucket in one partition. A *leaf* is
+//! the key's leaf in the Merkle tree of its part.
 //!
 //! ```text
 //! | p | part | leaf, u16 BE | key |  ->  whether it has Paxos state, size, fingerprint     anti-entropy
@@ -7,8 +10,8 @@
 //! | u | part | key |                     undecided, or held by a transaction               Paxos repair
 //! ```
 //!
-//! The disk changes a key's entries atomically with its record. They follow from the record, so they can be rebuilt.
-//! Releases before data format 15 write no entries `e`, so a check of the index leaves those out.
+//! The disk changes a key's entries atomically with its record. The entries follow from the record alone, so the index
+//! can be rebuilt. Releases before data format 15 write no entries `e`, so a check of the index leaves those out.
 
 use std::num::NonZeroU64;
 use std::ops::Range;

@@ -13,7 +13,7 @@
 //!   chosen. Never copy an undecided state: Paxos finishes it (`quorate_node::replica::undecided`), and the next pull
 //!   gets it.
 //!
-//! A pull skips a part that either replica has not counted yet.
+//! A pull skips a *part* (one bucket in one partition) for which either replica has not built its Merkle tree yet.
 
 use std::collections::BTreeSet;
 

@@ -3,9 +3,10 @@
 //! **Promise.** A deleted key stays deleted, however late an old value arrives, and however long its sender was
 //! unreachable. This depends on no clock.
 //!
-//! **How.** A node issues the dots of a key under [key epochs](quorate_protocol::KeyEpoch) that no other key has. So a
-//! few bits per key epoch record for ever that its key was deleted, and the tombstone can go. Key epochs are
-//! consecutive, and so are most deleted keys: a hundred thousand of them take some ten kilobytes.
+//! **How.** Each write has a unique *dot*: a node, a [key epoch](quorate_protocol::KeyEpoch) and a counter. A node
+//! never uses one key epoch for two keys. So a few bits per key epoch record for ever that its key was deleted, and the
+//! tombstone can be *purged*, which means removed. Key epochs are consecutive, and so are most deleted keys: a hundred
+//! thousand of them take some ten kilobytes.
 //!
 //! **Rules.**
 //! - *Upon a key of which only a tombstone is left*: ask all other replicas whether they hold exactly the same
@@ -18,8 +19,9 @@
 //! - *Upon a value with a dot of a noted key epoch*: it was deleted. Acknowledge it, and do not store it.
 //! - *Upon a session that has seen such dots*: do not wait for them.
 //!
-//! **Open key epochs.** Home replicas cannot end the key epoch of a former replica or a fallback. It may have dots that
-//! they have not seen: in hints, in flight, or not yet issued. They do not ask its node, which may be gone for good.
+//! **Open key epochs.** Home replicas cannot end the key epoch of a former replica or a fallback. Such a key epoch is
+//! *open*: it may have dots that the replicas have not seen, which are in hints, in flight, or not yet issued. The
+//! replicas do not ask that key epoch's node, which may be gone for good.
 //! - *Upon such a key epoch*: note only the dots that the tombstone covered. Any other dot is an ordinary write.
 //! - *Upon a fallback that is now a home replica*: the key epoch stays open. Its yes covers its record, not its hints.
 //! - *Upon telling another replica of a purge*: say which key epochs are open. The replicas may have changed.
@@ -32,9 +34,10 @@
 //! register, in an ordinary Paxos round ([`to_end`]). Then no state continues it, and what a replica must remember fits
 //! into two numbers for all keys, a [`Past`].
 //! - *Upon a deleted key whose operations are too old for clients to retry*: end its register.
-//! - *Upon a register that ended in the same state on all replicas*: all have promised that much. Note the past with
-//!   the key epochs, then remove the record.
-//! - *From then on*: promise nothing below that, for any key, and tell proposers which operations may be forgotten.
+//! - *Upon a register that ended in the same state on all replicas*: every replica has promised at least that state's
+//!   ballot. Note the past with the key epochs, then remove the record.
+//! - *From then on*: promise no ballot below the noted one, for any key, and tell proposers which operations may be
+//!   forgotten.
 //! - *Upon a state of a purged register*: do not store it. Its final state is an exception if the key was written
 //!   again: replicas that have not purged then keep their records, and all must hold the same.
 //! - *Upon a purged tombstone, in a register that has no version*: store the tombstone, for the same reason.

@@ -1,10 +1,12 @@
 //! Merkle journal: the stored form of the trees, so that a start need not read any record.
 //!
-//! An entry is a whole tree, or what one write adds to a tree. The disk stores the latter atomically with its record.
-//! So a replay in order gives the trees of exactly the records that have survived. A tree that was never written whole
-//! stays without a hash. A *checkpoint* writes every tree whole, and then removes all earlier entries.
+//! A journal entry is a whole tree, or the change that one write makes to a tree. The disk stores such a change
+//! atomically with the write's record. So replaying the journal gives the trees of exactly the records that have
+//! survived a crash. A tree that was never written whole has no hash after the replay. A *checkpoint* writes every tree
+//! whole, and then removes all earlier entries.
 //!
-//! The counters of prefixes with a size quota are stored in the same way. They follow each whole tree of their part.
+//! The journal also stores the usage counters of key prefixes that have a size quota. Whenever a tree is written whole,
+//! the counters of the same bucket and partition follow it.
 
 use std::collections::BTreeMap;
 
