@@ -1,4 +1,4 @@
-//! The configuration as a whole: read, checked, queried, shown.
+//! The whole configuration of a node: reads all sections, checks them against each other, and answers queries.
 
 use std::collections::{BTreeMap, BTreeSet};
 

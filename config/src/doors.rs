@@ -1,4 +1,4 @@
-//! `[redis]` and `[http]`: where programs in other languages come in.
+//! `[redis]` and `[http]`: the settings of the gateways, which serve Redis clients and HTTP clients.
 
 use std::fmt;
 use std::str::FromStr;

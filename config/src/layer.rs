@@ -1,4 +1,4 @@
-//! Three sources, one tree: the file, under the environment, under the command line.
+//! Configuration layers: merges the file, the environment and the command line into one tree of values, in that order.
 //!
 //! Promise: every value in the tree knows its [`Origin`], and the later source wins key by key. Tables merge; lists and
 //! single values are replaced as a whole.

@@ -1,12 +1,13 @@
-//! Takes a merged tree apart, key by key, and remembers everything: errors, known keys, effective values, origins.
+//! Configuration decoder: converts the merged tree of settings into typed values, key by key. The decoder collects all
+//! errors, the known keys, and the effective values with their origins.
 //!
 //! Promise: each key is named in exactly one place of this crate (the `read` function of its section), and from that
 //! one place follow its parsing, its range, its default, the list of valid keys, the suggestion for a typing error and
 //! its line in `config show`.
 //!
-//! Upon a wrong or missing value the error is recorded, the path is marked as wrong, and a *stand-in* is returned, so
-//! that reading goes on and finds the other errors. Checks across keys ask [`Decoder::sound`] first. A configuration
-//! with a stand-in is never given out: its errors are.
+//! Upon a wrong or missing value the error is recorded, the path is marked as wrong, and a placeholder value (a
+//! *stand-in*) is returned, so that reading goes on and finds the other errors. Checks across keys ask
+//! [`Decoder::sound`] first. A configuration with a stand-in is never returned: the caller gets the errors instead.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The key `replicas`, of the cluster or of a bucket: a number, or one for each region.
+//! The setting `replicas` of the cluster or of a bucket: the number of copies, in total or for each region.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Text files that people write, and how messages quote them.
+//! Text input: reads a text file in UTF-8 or UTF-16, and shortens error messages that quote long input.
 
 use std::fmt;
 use std::fs::File;
