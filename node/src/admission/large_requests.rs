@@ -3,14 +3,16 @@
 //! More large requests fit into memory than a node can finish in time. If the node began them all, each would get half
 //! done and then time out, and so would the small requests between them (`docs/internals/design/overload.md`).
 //!
-//! **Promise.** The large requests of a class begin in the order of their arrival, a *window* of bytes at a time. Small
-//! ones never queue. There are four classes: requests on one key and transactions, each large or very large.
+//! **Promise.** The large requests of a class begin in the order of their arrival. Those that run at one time must
+//! together fit into a number of bytes, the *window*. Small ones never queue. There are four classes: requests on one
+//! key and transactions, each large or very large.
 //!
 //! **Rules.**
 //! - *Upon a request, while requests hold little memory, few read, and the queue is empty*: it begins.
-//! - *Otherwise* it is weighed: its values, and what its keys hold. A small one begins, a large one joins the queue.
-//! - *Upon an answer, or a caller that leaves the queue*: those begin that fit now. The first one always fits. Changes
-//!   of one key share their rounds, so that key counts once.
+//! - *Otherwise* the node determines its size: the values that it brings, and those that its keys hold. A small one
+//!   begins, a large one joins the queue.
+//! - *Upon an answer, or a caller that leaves the queue*: the queued requests that now fit into the window begin. The
+//!   first one always fits. Changes of one key share their Paxos rounds, so that key counts once.
 //! - *Upon a full queue, or a wait that has used three quarters of the request's time*: it is refused as overloaded.
 
 use std::collections::{BTreeMap, BTreeSet};

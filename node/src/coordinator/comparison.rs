@@ -1,4 +1,5 @@
-//! Staleness of real reads: a sample of weak reads asks all replicas, and compares its answer with their replies.
+//! Staleness sampling: measures how often reads at the weak levels are stale. A sampled read asks all replicas, and
+//! compares the answer that its client got with their replies.
 //!
 //! A read is *stale* if it has missed a write that began before it. The replies arrive later than the answer, and may
 //! have writes that began since. So the timestamps of the writes decide, and not the mere difference.

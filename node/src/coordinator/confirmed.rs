@@ -1,4 +1,8 @@
-//! The node's [confirmations](quorate_protocol::paxos::confirmed), which all its threads share.
+//! Confirmed operations: the table of this node's [confirmations](quorate_protocol::paxos::confirmed), shared by all
+//! threads.
+//!
+//! A client confirms an operation that it will never send again. Proposers then drop the operation from its key's
+//! deduplication table. Finished transactions are noted here for the same purpose.
 
 use std::sync::{Mutex, MutexGuard};
 

@@ -1,6 +1,8 @@
-//! Deferred requests: requests from this node's coordinator to its own replica that wait for a
-//! [record](crate::replica::loading) to load. The operation sees only a delayed message, so it asks other replicas
-//! meanwhile. Steps that have missed [pages](crate::replica::pages) wait here too.
+//! Deferred requests: a queue for the coordinator's requests to its own replica that must wait for the disk.
+//!
+//! Such a request waits until its key's [record](crate::replica::loading) is loaded. To the operation that looks like a
+//! delayed message, so the operation asks other replicas meanwhile. A step of an operation also waits here while the
+//! [pages](crate::replica::pages) of a large collection are fetched.
 
 use std::sync::Mutex;
 

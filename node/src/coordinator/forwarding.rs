@@ -1,4 +1,5 @@
-//! Forwarding: the failure of a write that no replica has coordinated for this node.
+//! Forwarding failures: the error that a client gets when this node should forward its write to a replica, but no
+//! replica is available, or the chosen replica fails or does not answer.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Operations in flight, as the environment sees them.
+//! Operations in flight: the id and the bookkeeping of each read, write or proposer, apart from its state machine. The
+//! environment (server or simulator) uses these types to deliver inputs.
 
 use quorate_protocol::machine::{Input, Timer};
 use quorate_protocol::replica::key::Key;

@@ -1,14 +1,15 @@
 //! Relaying: a mutation for several replicas in another region crosses the wide-area link once.
 //!
 //! **Promise.** An operation cannot tell a relayed request from a direct one. Each replica replies for itself, and no
-//! node acts on the word of a process that it would refuse on a connection.
+//! node acts on a message from a process that it would refuse on a connection.
 //!
 //! **Rules.**
-//! - *Upon equal mutations for several far replicas of one region*: send one to the first of them, the
-//!   [relay](crate::service::relay). A stalled replica gets its own. `Prepare` and `Learn` take the way of `Accept`, or
-//!   they would overtake it.
-//! - *Upon an offer of a write*: send it directly. A replica may store a relayed copy and refuse the direct one, and
-//!   the coordinator would conclude that the write is stored nowhere.
+//! - *Upon equal mutations for several replicas in one other region*: send one to the first of them, the
+//!   [relay](crate::service::relay). A stalled replica gets its own. `Prepare` and `Learn` take the same route as
+//!   `Accept`, or they would overtake the `Accept`.
+//! - *Upon an offer* (a write that takes one round trip, and that a replica may decline): send it directly. A replica
+//!   may store a relayed copy and refuse the direct one, and the coordinator would conclude that the write is stored
+//!   nowhere.
 //! - *Upon the relay's response*: deliver each reply that is from the known incarnation of its replica, unless the
 //!   layout has changed.
 //! - *Upon a missing reply, or a silent relay*: send the request directly.

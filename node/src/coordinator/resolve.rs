@@ -1,5 +1,8 @@
-//! Resolving undecided Paxos state for a quorum operation, by a linearizable read that runs beside it.
-//! [`quorate_protocol::quorum::undecided`] has the rule.
+//! Resolving undecided Paxos state: runs a linearizable read on behalf of a quorum read or write.
+//!
+//! A replica answers `Undecided` if it cannot tell whether a linearizable write has taken effect. The linearizable read
+//! finds that out, and the quorum operation goes on with the result. [`quorate_protocol::quorum::undecided`] has the
+//! rule.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,10 @@
-//! Absence: for how long a peer has been out of reach, over all its outages since it last stayed up.
+//! Peer absence: the total time for which a peer has been unreachable. Self-healing replaces a peer that is absent for
+//! too long.
 //!
-//! **Promise.** Neither a start of the peer nor a start of this node sets the time back. So healing also replaces a
-//! node that keeps crashing, and a node that dies during a rolling restart.
+//! Outages add up until the peer has stayed up for a while.
+//!
+//! **Promise.** The total survives a restart of the peer, and a restart of this node. So healing also replaces a node
+//! that keeps crashing, and a node that dies during a rolling restart.
 
 use quorate_protocol::Tick;
 use quorate_protocol::membership::layout::Contact;

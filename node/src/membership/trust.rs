@@ -1,10 +1,14 @@
-//! Trust in the list of users: a lease, which each read of the layout register renews.
+//! Lease on the list of users: limits how long a node that is cut off accepts logins and grants rights.
+//!
+//! The users are part of the cluster layout, which a Paxos register holds. Each read of that register renews the lease.
+//! The lease lasts for the *trust period*.
 //!
 //! **Promise.** A node grants a user's rights only if a majority has confirmed the node's layout within the trust
-//! period. So a user who is removed while a node is cut off loses that node too, one period later at most.
+//! period. So a user who is removed while a node is cut off loses access to that node too, one period later at most.
 //!
 //! **Rules.**
-//! - *Upon a read of the register that leaves this node with the newest layout*: the list is as old as that read.
+//! - *Upon a read of the register that leaves this node with the newest layout*: the age of the list counts from that
+//!   read.
 //! - *As time passes*: the list ages by whichever clock has moved more. The monotonic clock stands still while the
 //!   machine sleeps or the node is down, and the wall clock may be stepped. A step in either direction counts as time.
 //! - *After half of the period*: read the register in every round. A node that reaches a majority so renews its lease

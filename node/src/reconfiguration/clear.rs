@@ -1,4 +1,7 @@
-//! Clearing and removing a bucket: retires its keyspace, as a rule in a time that does not depend on its keys.
+//! Clearing and removing a bucket: drops all its keys, usually in a time that does not depend on their number.
+//!
+//! Nodes store a bucket's keys under a number, its *keyspace*. A clear *retires* that number in the layout. The
+//! difficulty is that keys also store the votes of transactions, which may span other buckets.
 //!
 //! **Promise.** After a success, no majority of any partition serves the old keys, not even within a region. A
 //! transaction that spans this bucket and others is applied in all the others or in none, as its client was told.
@@ -6,15 +9,16 @@
 //! **Steps.**
 //! 1. Agree that the keyspace is closing. A transaction whose votes are counted from now on has an
 //!    [arbiter](crate::transaction::commit::Arbiter), and so does not depend on the keyspace's votes.
-//! 2. Have the members resolve the earlier ones. Each of their votes is on a majority, so it is enough that the
-//!    silent members are no majority of any partition. If they are in another bucket, search this bucket's records
-//!    instead: a key keeps its vote until all keys have the outcome.
+//! 2. Have the members resolve the earlier transactions. Each of their votes is on a majority, so it is enough that the
+//!    silent members are no majority of any partition. If the silent members are such a majority in another bucket,
+//!    search this bucket's records instead: a key keeps its vote until all keys have the outcome.
 //! 3. Agree that the keyspace is retired. Each node then drops its records and hints by itself.
 //! 4. Wait until the members that do not know this are no majority of its partitions, or of a region's copies.
 //!
 //! A bucket with one copy can be removed without its replicas, if no other bucket needs that search.
 //!
-//! Only the request takes these steps. If its node dies before the third, the bucket keeps its keys.
+//! No background task resumes these steps. If the node that serves the request dies before the third, the bucket keeps
+//! its keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The periodic read of the layout register. A node asks only for ballots, and reads the layout if they have changed.
+//! Layout polling: a node periodically checks the Paxos register that holds the cluster layout. The node asks a
+//! majority only for their ballots, and reads the layout if those have changed.
 //!
 //! **Promise.** A node skips the read only if the register has chosen no state since the node's last read.
 //!

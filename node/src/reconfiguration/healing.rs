@@ -1,4 +1,6 @@
-//! Self-healing: a node collects the members' views, and proposes the step that
+//! Self-healing: moves the copies off a member that stays unreachable, and back when the member returns.
+//!
+//! This module collects each member's report on which peers it reaches. It then proposes the layout change that
 //! [`Layout::next_healing`] finds due.
 
 use std::collections::BTreeMap;

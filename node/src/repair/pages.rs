@@ -1,10 +1,15 @@
-//! Repair of collections in pages: a replica that is behind catches up, and garbage is collected.
+//! Repair of large collections: a replica that is far behind catches up in the background, and unused pages are
+//! deleted.
+//!
+//! A large collection is a tree of *pages*, and one request may fetch only a limited number of them. The *view* is the
+//! set of versions that the replica shows to eventual reads.
 //!
 //! **Rules of catching up.**
-//! - *Upon a request that was refused for its pages*, and *upon deltas that are far ahead*: read the key from each
-//!   other replica, and [`pull`] what it shows. That is read repair, with the time to copy a whole tree.
+//! - *Upon a request that was refused because it needs too many pages*, and *upon writes that are far ahead of the
+//!   record*: read the key from each other replica, and [`pull`] that replica's versions. This is read repair, but with
+//!   enough time to copy a whole tree.
 //! - *Upon an undecided Paxos state that a request cannot merge with the view*: merge the two here, and keep the result
-//!   for the next rounds. The record does not change.
+//!   for the next Paxos rounds. The record does not change.
 //! - A node that is no replica of the key asks the replicas to catch up.
 
 mod copy;

@@ -1,8 +1,10 @@
-//! Tombstone garbage collection, a page at a time. [`quorate_anti_entropy::tombstones`] says why it is safe.
+//! Tombstone garbage collection: the task that purges tombstones, a batch of keys at a time.
+//! [`quorate_anti_entropy::tombstones`] says why that is safe.
 //!
-//! A purge waits for a replica that is down, also for a former one. Only tombstones wait with it: a Paxos round removes
-//! each expired value, as for a linearizable read, and the popped entries that a deleted key has kept for retries. Such
-//! a round also removes the expired values of keys that no purge takes, because they keep a sibling or a fencing token.
+//! A purge waits for a replica that is down, also for a former replica. Expired data need not wait for the purge: a
+//! Paxos round removes each expired value, as for a linearizable read, and the popped entries that a deleted key has
+//! kept for retries. Such a round also removes the expired values of keys that no purge takes, because they keep a
+//! sibling or a fencing token.
 
 use std::sync::Arc;
 

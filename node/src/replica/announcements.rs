@@ -1,5 +1,8 @@
 //! Announcements: a replica remembers, in memory, which dots were announced for which operations.
-//! [`quorate_protocol::quorum::announce`] says why.
+//!
+//! Before a write at a strict level is stored, its coordinator *announces* the write's dot (its unique name) to a
+//! majority. A retry of the write thereby finds the earlier attempts. [`quorate_protocol::quorum::announce`] has the
+//! rules.
 //!
 //! Every strict write adds a note, and only retries search the notes. So the notes lie in queues, which drop their
 //! oldest entries.

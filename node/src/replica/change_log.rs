@@ -1,4 +1,8 @@
-//! Change logs: in a bucket with a feed, a replica logs each key whose eventual view changes on its disk.
+//! Change logs: in a bucket with a change feed, a replica logs each key whose visible versions change on its disk.
+//!
+//! There is one log for each *part*, which is one bucket in one partition. The *eventual view* of a key is the set of
+//! versions that eventual reads see. A replica is *intact* if it holds all that it has acknowledged, and is not being
+//! filled.
 //!
 //! **Promise.** A reader gets every key that has changed above its position, or learns that the position is gone.
 //!

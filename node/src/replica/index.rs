@@ -1,4 +1,6 @@
-//! Index lookups: reads the records that the [index] names. A part whose index is incomplete is walked instead.
+//! Index lookups: finds records through the repair [index], so that a background job need not read all records.
+//!
+//! While the index of a *part* (one bucket in one partition) is incomplete, the search reads all records of that part.
 
 use bytes::Bytes;
 use quorate_anti_entropy::index::{self, Span};

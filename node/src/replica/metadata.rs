@@ -1,4 +1,7 @@
-//! Node metadata: how often a node was started, and which numbers it has used.
+//! Node metadata: how often a node was started, and which boot ids, key epochs and Paxos promises it may have used.
+//!
+//! A *boot id* numbers a start of the node. A *key epoch* is a number under which the node counts its writes to one
+//! key. Ballots and dots are built from these numbers, and must be unique.
 //!
 //! **Promise.** A node never uses a boot id or a key epoch twice, even after a crash: it reserves each with a synced
 //! write first. It stores no clock reading, because a wrong one would last.
@@ -9,7 +12,7 @@
 //! - *Upon start after a crash*: raise the floor of key epochs above all that were reserved. Dots of lower epochs may
 //!   have left the process before their record was durable, so the node continues none of those epochs.
 //! - *Upon a clean stop*: sync all queued writes. Then write the mark and the next unused epoch, in one synced write.
-//! - *Upon running low*: reserve the next block in the background. Use epochs of durable blocks only.
+//! - *Upon running low on key epochs*: reserve the next block in the background. Use epochs of durable blocks only.
 //! - *Upon promises near the ceiling*: raise it in the background, see [`quorate_protocol::paxos::volatile`]. The
 //!   ceiling found at a start is the promise floor. A clean stop that has written everything stores that floor again.
 //! - *Upon passing the identity check*: record that, synced. The mark is never cleared.

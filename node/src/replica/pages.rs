@@ -1,13 +1,14 @@
-//! The pages of large collections on one replica. [`quorate_protocol::pages`] has the trees.
+//! Page storage: how a replica stores the pages of large collections. Such a collection is a tree of immutable pages
+//! ([`quorate_protocol::pages`]), and the key's record holds only the roots.
 //!
 //! **Promise.** The disk has every page that a record needs. So a replica that acknowledges a root holds its entries.
 //!
 //! **Rules.**
 //! - *Upon a change of a record*: write the pages that only the new record needs, and delete those that only the old
 //!   one needed, in the record's batch. [`garbage`] says when a deletion waits.
-//! - *Upon a page that is not at hand*: change nothing, [fetch] it, and serve the request as if it had just arrived.
-//! - *Upon more pages than a request may fetch*: refuse it, and catch up in the background. Meanwhile requests
-//!   give up early: each would otherwise read megabytes under the lock, and a few dozen would silence the node.
+//! - *Upon a page that is not in memory*: change nothing, [fetch] it, and serve the request as if it had just arrived.
+//! - *Upon more pages than a request may fetch*: refuse it, and catch up in the background. Meanwhile requests give up
+//!   early: each would otherwise read megabytes under the lock, and a few dozen would make the node unresponsive.
 
 mod cache;
 pub(crate) mod fetch;

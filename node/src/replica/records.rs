@@ -1,5 +1,8 @@
 //! Record table: the pending writes, volatile state and cached records of some of a replica's keys.
 //!
+//! A *pending write* is queued for the disk, and not yet synced. *Volatile state* is Paxos state that is kept in memory
+//! only: a promise, or the knowledge that a state was chosen.
+//!
 //! **Promise.** A change starts from the key's latest record, durable or not. Changes are written in their order. A
 //! change stays in memory only if it is safe to lose in a crash ([`Volatile`]).
 //!

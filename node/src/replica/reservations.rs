@@ -1,13 +1,19 @@
-//! Reserved dots: a coordinator names a write's dot before it applies the write, without a write to its disk.
+//! Reserved dots: an in-memory table of the dots that this node has given to writes, and that are not yet in the key's
+//! record.
 //!
-//! **Promise.** No dot is reserved twice. A retry elsewhere may cover a dot that its write has never used.
+//! A *dot* is the unique name of a write. A write at a strict level announces its dot to the replicas before the write
+//! is stored, and a reservation takes no disk write. A context *covers* a dot if it counts that write as seen.
+//!
+//! **Promise.** No dot is reserved twice. This holds even for a dot whose write was never applied, because a retry at
+//! another node may have covered that dot.
 //!
 //! **Rules.**
-//! - Reserved dots have a [`Series`] of their own within the record's key epoch. The record's context has the used
-//!   ones. This table has the series in which more was reserved than that.
+//! - Reserved dots have a [`Series`] of their own within the record's key epoch. The record's context has the dots that
+//!   were used. This table has each series with reserved dots beyond those.
 //! - *Upon a write*: it covers the earlier dots of its series that no write waits for. So contexts keep no gaps.
-//! - *Upon an offered write that ends without an answer*: a peer may hold its dot, so no write may cover the dot as
-//!   unused. Unless the record has got the dot by then, the next write of that series begins a new key epoch.
+//! - *Upon an offered write (one sent to peers before it is stored here) that ends without an answer*: a peer may hold
+//!   its dot, so no write may cover the dot as unused. Unless the record has got the dot by then, the next write of
+//!   that series begins a new key epoch.
 //! - *Upon a full table*: forget the series in which no write waits, and continue none of their key epochs.
 //! - *Upon a stop while the table is not empty*: the next process begins new key epochs, as after a crash.
 //! - *Upon a purge*: a key with a waiting write is not deleted. Otherwise its series end with its key epoch.

@@ -1,10 +1,12 @@
-//! Storage: all that a replica keeps in memory of its disk, and the order in which both change.
+//! Replica storage: the in-memory state above a replica's disk, such as cached records and Merkle trees, and the locks
+//! that keep memory and disk consistent.
 //!
-//! **Promise.** Under a key's lock, a transition sees the latest record, and its write is queued. So the log has the
-//! order of the transitions, and the Merkle trees follow the queue.
+//! **Promise.** Under a key's lock, a change sees the latest record, and its write is queued for the disk. So the
+//! disk's log has the order of the changes, and the Merkle trees follow the queue.
 //!
-//! Locks are taken in this order: a stripe, or all in their order; any one other lock; the disk's queue. Only a census
-//! takes two others: that of the expiry counters, and then that of the trees.
+//! Keys are hashed to *stripes*, each with one lock. Locks are taken in this order: one stripe, or all stripes in their
+//! order; any one other lock; the disk's queue. Only a census (a count of keys) takes two other locks: that of the
+//! expiry counters, and then that of the trees.
 #![expect(clippy::missing_errors_doc, reason = "each error is the disk's, and after it nothing was done")]
 
 mod census;

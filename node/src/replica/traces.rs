@@ -1,5 +1,8 @@
-//! Traces: which announced writes a replica has stored lately. Unlike [announcements](super::announcements), traces
-//! outlast a restart, and they cost no further sync.
+//! Write traces: a record on the disk of the operations that a replica has stored lately. With traces, a retry can find
+//! out whether an earlier attempt was stored, even after a restart.
+//!
+//! Only writes at strict levels, which announce their dots, leave a trace. Unlike
+//! [announcements](super::announcements), traces outlast a restart, and they cost no further sync.
 //!
 //! ```text
 //! | a | 0 |                               ->  Mark of the last start

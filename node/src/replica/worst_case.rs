@@ -1,4 +1,6 @@
-//! The worst case: a fault of test clusters, in which each read is as stale as its level allows.
+//! Worst-case mode: a fault for test clusters, in which each read is as stale as its consistency level allows.
+//!
+//! The *lag* is the time for which this mode keeps a write from the replicas that the write's level does not need.
 //!
 //! **Promise.** While the replicas of a key stay up, a read misses every write younger than the *lag* that its level
 //! allows it to miss. No promise of a level is broken: each rule below only chooses among replicas, refuses a request,

@@ -1,7 +1,9 @@
 //! Bounded staleness: the replica answers a read at `within:T` alone, if it can prove the bound.
 //!
-//! The replica must be intact, and have checkpoints of a majority that are young enough for the key. The replica looks
-//! at the checkpoints first, because they describe what was durable when they were made.
+//! The proof uses *checkpoints*: each says that this replica holds all that one peer held at some time. The replica
+//! needs checkpoints of a majority that are young enough for the key. It must also be *intact*: it has lost no data,
+//! and is not being filled. The replica looks at the checkpoints first, because they describe what was durable when
+//! they were made.
 //!
 //! A node that is no replica of the key asks the nearest replica to do the same.
 

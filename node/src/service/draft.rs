@@ -1,7 +1,8 @@
-//! Drafts: a private copy of a collection, on which a gateway in the node's process takes one step at a time.
+//! Drafts: a private copy of a collection, on which a gateway tries out the queries and commands of a transaction one
+//! at a time. Only a gateway in the node's process can have a draft.
 //!
-//! A draft shares the pages of the version that was read, so a step costs only as much as the pages that it touches.
-//! Nothing of a draft is stored. An optimistic transaction also reads any key of the local replica here
+//! A draft shares the pages of the version that was read, so a query or command costs only as much as the pages that it
+//! touches. Nothing of a draft is stored. An optimistic transaction also reads any key of the local replica here
 //! ([`Draft::last_chosen`]).
 
 use bytes::Bytes;

@@ -1,5 +1,9 @@
 //! Change feed: any node builds a consumer's next page, from the change logs of the replicas and from reads.
 //!
+//! The consumer's *cursor* has, for each partition, its *positions* in the change logs of the replicas. A *reset* tells
+//! the consumer that changes were missed, and is followed by a *listing* of the partition's keys. A *witness* is a
+//! further replica, which is asked for the writes that the followed replica has missed.
+//!
 //! **Promise.** A consumer gets the last state of every key that has changed since its cursor, at least once. Each
 //! state is that of a read at `quorum`, so no key goes back. A gap is announced by a reset. A page is up to date
 //! only if the consumer then has every write that was acknowledged at `quorum` or above before the page began.
@@ -7,11 +11,13 @@
 //! **Rules**, for each partition.
 //! - Follow one intact [`replica`] in whose log the consumer has a position. *Upon a failure*: try the next one.
 //! - In a large cluster, ask no further in a partition that is [`quiet`].
-//! - Read each key that it names, with its record as the session. The position moves only past keys that were read.
-//! - *Upon the end of its log*: the replica adds what [`witness`]es have and it lacks. Take its checkpoints as
-//!   positions in the logs of the other replicas.
-//! - *Upon no position that is of use*: drop them all. The next page announces a reset, and takes a replica's head. It
-//!   lists the keys of that replica and of its witnesses. If they are too few, it adds those of a scan at `quorum`.
+//! - Read each key that the replica names. The read must see at least what that replica holds of the key. The position
+//!   moves only past keys that were read.
+//! - *Upon the end of the replica's log*: the replica adds the keys that [`witness`]es have and it lacks. Take its
+//!   checkpoints (how far it holds its peers' logs) as positions in the logs of the other replicas.
+//! - *Upon no usable position*: drop all positions. The next page announces a reset, and starts at the end of a
+//!   replica's log. The page lists the keys of that replica and of its witnesses. If too few witnesses answer, the page
+//!   adds the keys of a scan at `quorum`.
 //! - *Upon a [`rollback`]*: drop all positions.
 //!
 //! A reset always follows a page without positions. So a consumer that repeats a page never continues a listing whose

@@ -1,15 +1,17 @@
-//! Former replicas: the levels that count on more than a majority also need the nodes from which a key has just moved.
+//! Former replicas: the nodes from which a key has just moved. Levels that wait for more than a majority, such as
+//! `all`, must also contact those nodes.
 //!
 //! Rebalancing needs only majorities. So a former replica may be cut off, and may still serve weak levels by its old
 //! layout.
 //!
-//! **Promise.** A read and a write that name more replicas together than the key has meet across a move too. For
-//! example, a read at `one` sees a write at `all`, and a read at `all` sees a write at `one`.
+//! **Promise.** A read quorum and a write quorum with R + W > N overlap across a move too. For example, a read at `one`
+//! sees a write at `all`, and a read at `all` sees a write at `one`.
 //!
 //! **Rules**, while a former replica has not handed its copy over.
-//! - *Upon such a write*: acknowledge it only when each former replica has the layout. That replica reads no more.
-//! - *Upon such a read*: first bring the copy of each former replica to a majority of the present ones. Begin again if
-//!   the key moves meanwhile.
+//! - *Upon a write at such a level*: acknowledge it only when each former replica has the new layout, and so serves no
+//!   more reads of the key.
+//! - *Upon a read at such a level*: first bring the copy of each former replica to a majority of the present replicas.
+//!   Begin again if the key moves meanwhile.
 //! - *Upon a page of such a scan*: do the same for the first keys of the range that each former replica lists. End the
 //!   page where the shortest list ends.
 

@@ -1,4 +1,7 @@
-//! Peer requests: serves other nodes. The environment first passes the sender's layout to [`hear`].
+//! Peer requests: serves the requests of other nodes.
+//!
+//! A message may carry a newer cluster layout. The environment passes that layout to [`hear`] before any request of the
+//! message is served.
 
 use std::sync::{Arc, Weak};
 

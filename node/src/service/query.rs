@@ -1,4 +1,5 @@
-//! Client queries: reads a key at its level, and answers from the version that the read has found.
+//! Collection queries: serves a client's request for a part of a collection, such as one field of a hash. The node
+//! reads the key at the request's level, and answers from the version that it finds.
 
 use quorate_protocol::api::collection::query::{Answer, Step};
 use quorate_protocol::api::failure::{Failure, Reason};

@@ -1,13 +1,16 @@
 //! A linearizable read of many keys, with one message to each node that a step asks.
 //!
+//! The reader takes each key's Paxos state from one replica, and *claims* that this state is the newest. A majority of
+//! the key's replicas must confirm the claim.
+//!
 //! **Promise.** The keys that get an answer held those values at one moment during the call. Any other key is left to
 //! the caller, which reads it [alone](super::read()).
 //!
 //! **Rules.**
 //! - *Upon start*: take each key's chosen state from its *source*, with a [`Claim`]. The source is this node if it is a
 //!   replica of the key, and otherwise the nearest replica.
-//! - *Upon own keys with eventual writes that their states lack*: claim those writes too, if the caller needs no token.
-//!   Ask all other replicas of those keys whether they share the claims.
+//! - *Upon keys of the local replica with eventual writes that their Paxos states lack*: claim those writes too, if the
+//!   caller needs no version token. Ask all other replicas of those keys whether they share the claims.
 //! - *Upon all states*: send the claims to the nearest replicas that complete a majority, and then check them at their
 //!   sources again.
 //! - *Upon a replica that is slow, refuses or disagrees*: its keys get no answer. Nothing is asked twice.

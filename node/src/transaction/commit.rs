@@ -1,5 +1,8 @@
 //! Two-phase commit: collects the votes of a transaction's keys, and sends them the outcome.
 //!
+//! Each key stores its vote in its own Paxos register. To *poll* a key is to ask for its vote; a key that has not voted
+//! yet then votes no. A *receipt* is a hidden key that stores the result of a write with an idempotency key.
+//!
 //! **Promise.** Transactions and linearizable operations have one order that respects real time. A node may stop
 //! anywhere in these functions, and many nodes may run them for one transaction: the
 //! [votes](quorate_protocol::transaction::votes) decide the outcome, unless it has an [`Arbiter`].

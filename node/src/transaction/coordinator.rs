@@ -1,6 +1,8 @@
 //! The transaction coordinator: runs the [commit protocol](super::commit) against the keys of the cluster.
 //!
-//! A replica of a key proposes the key's steps itself. So the steps of many keys share messages and syncs.
+//! A *step* is what the protocol asks of one key, such as a vote or the outcome, and is a Paxos operation on that key.
+//! If this node is a replica of the key, it proposes the step itself. So the steps of many keys share messages and
+//! syncs.
 //!
 //! But proposers compete for a key that several nodes change. So if another node has just changed the key, or this node
 //! is no replica, a step goes to the key's first replica that is up and not [impaired](impairment), as the requests of

@@ -1,4 +1,7 @@
-//! Log compaction: moves the full chunks of a log to keys of their own, and deletes trimmed ones.
+//! Log compaction: keeps the key of a replicated log small.
+//!
+//! Clients append entries to such a log, and one key holds the newest entries. Compaction moves full chunks of them to
+//! keys of their own, and deletes trimmed chunks.
 
 use futures::future::try_join_all;
 use quorate_protocol::api::failure::Failure;

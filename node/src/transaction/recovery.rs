@@ -1,4 +1,7 @@
-//! Transaction recovery: resolves transactions whose coordinator has died, and runs the other jobs that proposers find.
+//! Transaction recovery: commits or aborts the transactions whose coordinator has died.
+//!
+//! A key's Paxos proposer queues a recovery job when it finds work left over, such as a transaction that has held the
+//! key for too long. This module runs those jobs, and tells the peers which transactions are finished.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;

@@ -1,7 +1,8 @@
-//! Running transactions: the long ones that this node commits or recovers now.
+//! Running transactions: a table of the long transactions that this node is committing or recovering now.
 //!
-//! A poll aborts a transaction whose keys have not all voted. With many keys, voting takes seconds, so a time-out
-//! cannot tell a running transaction from one whose coordinator has died. Recovery therefore asks the nodes first. This
+//! Recovery *polls* the keys of a transaction for their votes, and a poll aborts a transaction whose keys have not all
+//! voted. With many keys, voting takes seconds, so a time-out cannot tell a running transaction from one whose
+//! coordinator has died. Recovery therefore first asks the nodes whether one of them still runs the transaction. This
 //! only ensures progress: any node may poll at any time.
 
 use std::sync::Mutex;

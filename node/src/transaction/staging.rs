@@ -1,6 +1,8 @@
-//! Staging: a [bulk transaction](super::bulk) builds its large changes piece by piece, while it holds its keys.
+//! Staging: a [bulk transaction](super::bulk) may change a key by more commands than one Paxos round can carry. So it
+//! sends them in numbered *pieces*, while it holds the key.
 //!
-//! Each attempt makes the same pieces, and a key applies each number once.
+//! The key applies the pieces to a *staged* version, which the commit installs. Each attempt makes the same pieces, and
+//! a key applies each piece once.
 
 use bytes::Bytes;
 use quorate_protocol::api::collection::Command;

@@ -1,12 +1,15 @@
-//! Tree copy: stores a tree of any size batch by batch, before any record needs it.
+//! Tree copy: fetches the page tree of a large collection from a peer, and stores it batch by batch. The key's record
+//! points to the tree only afterwards, so the tree may have any size.
 //!
 //! **Promise.** A crash leaves the record as it was, and the copied pages as garbage. The next copy finds those pages
 //! on the disk.
 //!
 //! **Rules.**
-//! - *Upon the beginning*: end any sweep of the key. None of its pages is deleted until the copy ends.
+//! - *Upon the beginning*: end any garbage collection (*sweep*) of the key. None of the key's pages is deleted until
+//!   the copy ends.
 //! - A copy skips the subtrees that the record has. So it takes time in proportion to what the replica has missed.
-//! - *Upon the last page*: note the root. A record that takes it writes only the pages that the copy lacks.
+//! - *Upon the last page*: note the root. When the record later adopts that root, it writes only the pages that the
+//!   copy lacks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
-//! Mark and sweep: deletes the [garbage](crate::replica::pages::garbage) of a key, and restores pages that it has lost.
+//! Mark and sweep: deletes the [unused pages](crate::replica::pages::garbage) of a large collection, and restores pages
+//! that the disk has lost.
+//!
+//! *Deferred* pages are known to be unused, but could not be deleted yet. *Leaked* pages are on no list, so only a
+//! sweep finds them. A *pin* keeps the pages of an earlier version for a reader.
 //!
 //! **Rules.**
 //! - *Upon deferred pages that nothing keeps any more*: delete them.

@@ -1,15 +1,18 @@
-//! Bulk copy: a new replica reads each part once from one old replica, in the order of the keys.
+//! Bulk copy: fills a new replica faster than a Merkle sync can. The replica reads each *part* (one bucket in one
+//! partition) once from one old replica, in the order of the keys.
 //!
 //! **Promise.** The copy only saves time. The sync that follows finds what the copy has missed, and only that sync
 //! counts for rebalancing. So a cursor may be lost, and the copy of a part may continue from another source.
 //!
 //! **Rules.**
-//! - *Upon a part in which this node is new or refilling*: pull the source's purge summary, then page after page,
-//!   within the [rate](Layout::move_rate). Syncs skip the part meanwhile.
+//! - *Upon a part in which this node is new, or has lost its data*: pull the source's summary of purged tombstones,
+//!   then page after page, within the [rate](Layout::move_rate). Syncs skip the part meanwhile.
 //! - *With regions*: copy within the own region. If all its replicas are new, the first copies from the nearest other
-//!   region, and the rest from that one. It makes them wait for a part, unless its own copies fail.
+//!   region, and the rest from that one. The first replica makes the others wait until it has the part, unless its own
+//!   copies fail.
 //! - *Upon a request for a page*: send versions, and the Paxos states that are known to be chosen.
-//! - *Upon a page*: merge it like any write, unless the replicas have changed. Write the cursor behind it.
+//! - *Upon a page*: merge it like any write, unless the replicas have changed. Then store the cursor, from which the
+//!   copy continues.
 //! - *Upon an error*: use other sources next time. Leave a damaged part to the sync, which has it repaired.
 
 mod pace;

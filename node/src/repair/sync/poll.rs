@@ -1,15 +1,19 @@
-//! Polls: how a replica gets its checkpoints in the change logs of its peers.
+//! Change log polling: a replica asks its peers which keys have changed, pulls those keys, and notes a checkpoint.
+//!
+//! A *checkpoint* says that this replica holds all of a peer's change log up to a position, as of some time. Reads at
+//! `within:T` and change feeds rely on checkpoints. A key is *unfinished* while its Paxos state is undecided, or a
+//! transaction holds it. A replica is *intact* if it holds all that it has acknowledged, and is not being filled.
 //!
 //! **Rules.**
-//! - *Before a Merkle sync*: ask the peer for the heads of its logs. They become checkpoints at its end.
+//! - *Before a Merkle sync*: ask the peer for the heads of its logs. The heads become checkpoints when the sync ends.
 //! - *While a bucket has reads at `within:T`*: [`schedule`] polls. The peer names the keys that it has logged since the
 //!   checkpoint, and its unfinished keys, each with its fingerprint. Pull those that differ.
 //! - *Upon a poll*: answer only as an intact replica, for a partition that does not move and has the same replicas in
 //!   both layouts.
 //! - *Upon a Paxos state that is undecided here, or newer and undecided at the peer*: its key is an exception of the
 //!   checkpoint.
-//! - A checkpoint has the time of asking. It counts once this replica's writes are durable: fingerprints include
-//!   pending writes, and reads do not.
+//! - A checkpoint has the time at which the poll was sent. The checkpoint counts once this replica's writes are
+//!   durable: fingerprints include pending writes, and reads do not.
 
 pub mod schedule;
 

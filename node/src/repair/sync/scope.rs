@@ -1,5 +1,8 @@
 //! Anti-entropy scope: what one sync with one peer covers, and what the node may report at its end.
 //!
+//! A *group* is the keys of one partition in the buckets that share their replicas. A *purge summary* records which
+//! tombstones a replica has purged, so that their deleted values do not come back.
+//!
 //! **Promise.** A node reports a group as pulled from a peer only if it skipped nothing of that group. Rebalancing
 //! relies on this, see [`quorate_protocol::membership::rebalance`]. [`quorate_anti_entropy::sync`] finds differences.
 //!

@@ -1,7 +1,12 @@
-//! Garbage: the stored pages that no record needs, and that a write has not deleted at once.
+//! Page garbage: tracks the stored pages of large collections that no record needs, but that a write could not delete
+//! at once.
+//!
+//! A key is *pinned* while a reader uses an earlier version of it. A *sweep* is a mark-and-sweep collection of one
+//! key's pages, and a *copy* fetches a whole tree from a peer.
 //!
 //! **Rules.**
-//! - *Upon pages freed while the key is pinned or swept*: defer their deletion. One that is written again is not free.
+//! - *Upon pages freed while the key is pinned or swept*: defer their deletion. A page that is written again is no
+//!   longer garbage.
 //! - *Upon pages freed during a copy*, or too many to list: they are *leaked*. A sweep finds them.
 //! - *Upon the first garbage of a key*: mark the key on the disk, in the same batch. A start sweeps the marked keys.
 //!

@@ -1,10 +1,11 @@
-//! Census: what a replica can say of a part without reading a record.
+//! Census: the number of keys and the Merkle hash of a *part* (one bucket in one partition), found without reading a
+//! record. Counts and scans use a census to skip work.
 //!
 //! A Merkle tree includes writes that are not durable yet, and counts keys that a scan may not show. So the replica
-//! also keeps each part's last write, and its number of [doubtful](quorate_anti_entropy::index::is_doubtful) keys. Both
-//! are in memory only: a new process knows that number once it has read the part's records, as a scrub does.
+//! also keeps each part's last write, and its number of such [doubtful](quorate_anti_entropy::index::is_doubtful) keys.
+//! Both are in memory only: a new process knows that number once it has read the part's records, as a scrub does.
 //!
-//! The [expired](super::expired) keys are subtracted. That is exact until the next key of the part expires.
+//! The [expired](super::expired) keys are subtracted. The count is exact until the next key of the part expires.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

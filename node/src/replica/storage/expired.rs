@@ -1,16 +1,20 @@
-//! Expiry counters: the keys and bytes of each part that have expired, and still have their record.
+//! Expiry counters: count the keys and bytes that have expired but are still stored, for each *part* (one bucket in one
+//! partition). Size quotas and counts of keys subtract them.
 //!
 //! **Promise.** A key stops counting for size quotas about a second after it has expired, whichever peers
 //! are down. The Merkle trees count it until its value is removed, so the replica subtracts these counters.
 //!
-//! A counter follows the [index] by time, and reads each expired record once. It is in memory only: a new process reads
+//! The [index] lists keys by their time of expiry. A counter advances through that list, and reads each expired record
+//! once. Its *spans* are the ranges of the index that it is reading. A counter is in memory only: a new process reads
 //! those records again.
 //!
 //! **Rules.**
-//! - *Once a second, and before a census*: write back the learnt states that have expired. Extend each counter's spans
-//!   of the index to the present. If a key of the part may have expired, read them page by page, and find the next one.
+//! - *Once a second, and before a census*: write to the disk the expired Paxos states that only memory knows to be
+//!   chosen. Extend each counter's spans of the index to the present. If a key of the part may have expired, read them
+//!   page by page, and find the next one.
 //! - *Upon a write to a key that was counted*: add the difference.
-//! - *Upon a write to a key in those spans*: note its size. That replaces what a page shows of the key.
+//! - *Upon a write to a key in those spans*: note its size. The noted size replaces the size in the page, which may be
+//!   older.
 //! - *Upon a new prefix, or a clock that was set back*: count the part again.
 //!
 //! **Missing.** A part without an index is not counted. A key is counted whole, once its last value has expired.

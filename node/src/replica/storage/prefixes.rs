@@ -1,10 +1,12 @@
-//! Prefix counters: the keys and bytes under some prefixes of each part, for size quotas.
+//! Prefix counters: count the keys and bytes under each key prefix that has a size quota. There is a counter for each
+//! *part* (one bucket in one partition).
 //!
 //! A new counter reads its keys once, page by page, while writes go on. From then on the Merkle [journal] stores it.
 //!
 //! **Rules.**
 //! - *Upon a write to a key that was counted*: add the difference.
-//! - *Upon a write to a later key, while a page is read*: note its size. That replaces what the page shows of the key.
+//! - *Upon a write to a later key, while a page is read*: note its size. The noted size replaces the size in the page,
+//!   which may be older.
 //! - *Upon a wipe*: drop the counters of the part.
 
 use std::collections::{BTreeMap, BTreeSet};

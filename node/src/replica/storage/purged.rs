@@ -1,4 +1,8 @@
-//! Purge summary: which of its parts have changed, so that the disk and the peers get only those.
+//! Purge summary: a replica's compact record of the tombstones that it has purged, which keeps deleted values from
+//! coming back.
+//!
+//! The summary has a section for each *part* (one bucket in one partition). This module tracks which sections have
+//! changed, so that only those are written to the disk and sent to peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

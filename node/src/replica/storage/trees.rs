@@ -1,7 +1,8 @@
-//! Merkle trees of the stored records: counts a part while writes go on, and keeps the
-//! [journal] short.
+//! Merkle tree upkeep: rebuilds a tree from the stored records while writes go on, and writes whole trees to the disk,
+//! so that the [journal] of their changes stays short.
 //!
-//! A whole tree is queued under all key locks. So it contains exactly the changes that were queued before it.
+//! A whole tree is queued for the disk under all key locks. So the tree contains exactly the changes that were queued
+//! before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

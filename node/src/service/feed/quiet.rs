@@ -1,11 +1,13 @@
-//! Quiet partitions: in a large cluster a page first finds out in which partitions nothing has happened.
+//! Quiet partitions: in a large cluster, a request for a page of a change feed first finds the partitions without
+//! changes, and skips them.
 //!
-//! A followed replica asks a [witness](super::witness) for each of its partitions, and in a large cluster each witness
-//! is another node. So a page with one key would take a request for each partition.
+//! For each partition, the feed follows the change log of one replica. That replica asks another one, a
+//! [witness](super::witness), for writes that it has missed, and in a large cluster each witness is another node. So a
+//! page with one key would take a request for each partition.
 //!
 //! **Rules.**
-//! - *Upon a page that follows many replicas*: ask each node once whether its logs end at the consumer's positions,
-//!   with no key unfinished.
+//! - *Upon a page that follows many replicas*: ask each node once whether its logs end at the consumer's positions, and
+//!   whether all their keys are free of undecided Paxos states and open transactions.
 //! - A partition is *quiet* if the followed replica says so, and so does one replica in every majority. The followed
 //!   replica and its witnesses would name no key. So they are not asked.
 //! - A partition that moves, or has moved by the time of the answers, is not quiet.

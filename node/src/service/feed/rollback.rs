@@ -1,4 +1,7 @@
-//! Rollbacks: a cursor remembers how much each member's data directory held, and so notices if one holds less.
+//! Rollback detection for change feeds: notices that the cluster was restored to an earlier state.
+//!
+//! A consumer's cursor remembers how much each member's data directory held. A directory that holds less now was rolled
+//! back.
 //!
 //! Peers refuse a single directory that was rolled back. So a member that is up and holds less was rolled back together
 //! with the others, and what the consumer has read may be gone. Whichever node builds the page asks each member that

@@ -1,18 +1,20 @@
-//! Witnesses: the other replicas whose logs show that the followed replica has missed no acknowledged write.
+//! Feed witnesses: a change feed follows the log of one replica, which may have missed writes. So that replica asks
+//! other replicas, the *witnesses*, for the keys in their logs.
 //!
 //! **Promise.** An answer without `more` names every key with a write that was acknowledged at `quorum` or above before
 //! the request, unless the consumer has that write. Such a write is on a majority. So one of the replicas that were
-//! asked has logged the write, or has it among its unfinished keys.
+//! asked has logged the write, or has it among its *unfinished* keys: those with an undecided Paxos state or an open
+//! transaction.
 //!
 //! **Rules**, at the followed replica.
 //! - *Upon the end of its own log*: ask the nearest replicas in whose logs the consumer has a position, until every
-//!   majority has one. During a move, also reach one in every majority of the new replicas: it would know of the
-//!   switch.
+//!   majority includes a replica that was asked. During a move, also reach one in every majority of the new replicas:
+//!   that replica would know if the move had ended.
 //! - *Upon a witness that fails or is slow*: ask a further one.
-//! - *Upon a witness's keys*: drop those of which the own record has seen as much, since the own log brings them. Add
-//!   the others to the answer. The witness's position counts once the consumer has them all.
+//! - *Upon a witness's keys*: drop the keys of which this replica has seen as much as the witness, since its own log
+//!   names them. Add the others to the answer. The witness's position counts once the consumer has them all.
 //! - *Upon a listing, or a consumer that begins*: ask all replicas, and unite their keys. So the consumer has a
-//!   position at each from the start, and needs no reset when its replica goes.
+//!   position at each from the start, and needs no reset when the followed replica fails.
 //! - *Upon too few witnesses*: never say that the log has ended. Refuse if there is nothing else to say.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! A replica's part in a [read of many keys](super): it sends states, and says whether claims hold.
+//! The replica's side of a [linearizable read of many keys](super): the replica sends the Paxos states of keys, and
+//! confirms that states from another replica are the newest.
 
 use bytes::Bytes;
 use quorate_protocol::bounded::at_most;

@@ -1,12 +1,13 @@
-//! Equal partitions: a peer lists only the partitions in which it differs from the coordinator's own replica.
+//! Scan shortcut for equal partitions: a peer does not list the keys of a partition in which it agrees with the
+//! coordinator's local replica. Merkle hashes show which partitions agree.
 //!
 //! **Promise.** The scan gets the page that the peer would have sent. Equal [Merkle hashes] mean equal keys.
 //!
 //! **Rules.**
-//! - *Upon start*: read the own replica first. Take the hashes of the partitions that were not written meanwhile.
-//! - *Upon the own page, or the hedge*: ask the peers, with those hashes.
+//! - *Upon start*: read the local replica first. Take the hashes of the partitions that were not written meanwhile.
+//! - *Upon the local page, or when the hedge timer fires*: ask the peers, with those hashes.
 //! - *At a peer*: name the partitions whose durable keys have the same hash, and list the others.
-//! - *Upon a peer's response*: add the own keys of the equal partitions.
+//! - *Upon a peer's response*: add the local keys of the equal partitions.
 //!
 //! [Merkle hashes]: quorate_anti_entropy::merkle
 

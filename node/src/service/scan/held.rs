@@ -1,4 +1,5 @@
-//! A replica's part in a scan: its first keys of a range, and how many of them a coordinator asks for.
+//! The replica's side of a range scan: lists the first keys of a range that the replica holds. Also decides how many
+//! keys a coordinator asks each replica for.
 
 use bytes::Bytes;
 use quorate_protocol::api::range::Order;

@@ -1,4 +1,5 @@
-//! Makes the [listing](quorate_protocol::transaction::listing) of a key range, by a scan at `quorum`.
+//! Range listing: collects the keys of a range with their versions, by a scan at `quorum`. A transaction compares two
+//! such [listings](quorate_protocol::transaction::listing) to detect phantoms.
 //!
 //! The scan waits for a transaction that holds a key in order to change the key. Two transactions that list each
 //! other's keys would wait for ever, so a transaction that holds keys soon gives up.

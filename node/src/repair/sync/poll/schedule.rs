@@ -1,4 +1,6 @@
-//! The schedule of polls: four times in the least bound that reads have lately named, and at most every 250 ms.
+//! Poll schedule: when a replica polls the change logs of its peers, so that it can answer reads at `within:T` alone.
+//!
+//! The replica polls four times per T, for the least T that reads have lately named, and at most every 250 ms.
 //!
 //! A replica polls the nearest majority of each partition and one more peer, so that one failure interrupts no local
 //! read. Where it has no checkpoint to start from, it asks for a Merkle sync.
