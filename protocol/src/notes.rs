@@ -1,4 +1,7 @@
-//! Notes: what a core reports to its driver beside its effects. Marks are for the simulator, alarms for the operator.
+//! Marks and alarms: what a protocol state machine reports beside its effects.
+//!
+//! A *mark* says that a run has taken a rare branch, so the simulator can tell which branches it has tested. An *alarm*
+//! is for the operator.
 
 use std::fmt;
 

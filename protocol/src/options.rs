@@ -1,9 +1,8 @@
-//! Options: how a core can be made to behave differently than in a node, either awkwardly but legally, or wrongly on
-//! purpose.
+//! Test options: make the protocol code take rare but legal paths, or give it a planted bug.
 //!
-//! **Promise.** With [`Options::default`], which is what a node passes that was not told otherwise, every core keeps
-//! all its promises. With any [`Awkward`] choice it still does, only along paths that are rare otherwise. With a
-//! [`Defect`] it breaks exactly one rule, so that a checker can show that it would notice.
+//! **Promise.** With [`Options::default`], which an ordinary node uses, the protocols keep all their promises. With any
+//! [`Awkward`] choice they still do, but along paths that are otherwise rare. With a [`Defect`] they break exactly one
+//! rule, so that a checker can show that it would notice.
 //!
 //! Options are values, passed with a plan or a call. There are no globals, and nothing is compiled in or out: a
 //! simulated cluster and a real one run the same code.

@@ -1,7 +1,8 @@
 //! Outcome queries: a client finds out whether its operation was applied.
 //!
-//! **Promise.** A query does not affect the operation. Resolving it makes *not applied* final, unless it was applied.
-//! An eventual write whose id is on no live version stays unknown: it may have been replaced, or may still arrive.
+//! **Promise.** A query does not affect the operation. A client can also *resolve* the operation: if it was not applied
+//! so far, it then never will be. The outcome of an eventual write stays unknown if no live version has its id: the
+//! write may have been replaced, or may still arrive.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

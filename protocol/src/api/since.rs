@@ -1,4 +1,5 @@
-//! Version gates: the requests that nodes of the last release can neither decode nor apply.
+//! Version gates for requests: refuses the requests that nodes of the previous release can neither decode nor apply, as
+//! during a rolling upgrade.
 //!
 //! A client checks the version of its connection before it sends. A node checks the cluster version before it asks any
 //! replica. Both refuse with the reason that an old node would give for the request.

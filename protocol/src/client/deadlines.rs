@@ -1,4 +1,5 @@
-//! Default deadlines: they are made for a near network, and grow with the round trip between nodes.
+//! Default deadlines: the defaults suit a network with short round trips, and are stretched when the round trip between
+//! nodes is long.
 //!
 //! A deadline that a caller has given stays as it is.
 

@@ -1,4 +1,8 @@
-//! Idempotency keys: a caller's own text, such as an order number, names a write.
+//! Idempotency keys: a caller names a write by its own text, such as an order number, so that a repeat of the write is
+//! not applied.
+//!
+//! The cluster records each used text in a hidden key, the *receipt*. This module derives the ids for that from the
+//! text.
 //!
 //! **Promise.** The same text of the same user gives the same [`owner`] in any process, and so the same
 //! [receipt](crate::transaction::receipt).

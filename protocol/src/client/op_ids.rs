@@ -1,4 +1,7 @@
-//! Operation ids: a client has at most one linearizable operation in flight per request slot ([`OpId::lane`]).
+//! Operation ids: how a client numbers its writes, so that replicas can recognise a retry.
+//!
+//! An id has the client, a *request slot* ([`OpId::lane`]), a sequence number `seq` and an issue time `issued_ms`. A
+//! client has at most one linearizable operation in flight per slot.
 //!
 //! **Promise.** No id is issued twice. Within a slot both `seq` and `issued_ms` grow strictly, even when the client's
 //! clock stands still or steps back: a replica that has forgotten old operations tells an ancient retry from a new

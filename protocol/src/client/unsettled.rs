@@ -1,4 +1,7 @@
-//! Unknown outcomes: a client settles a linearizable write before it begins the next one on that key.
+//! Unknown outcomes: a client *settles* a linearizable write whose outcome is unknown, before it begins the next write
+//! on that key.
+//!
+//! To settle a write is to find its outcome, and to abort the write if it is still open.
 //!
 //! **Promise.** No write of a client makes the outcome of another unknowable. A linearizable write that has ended as
 //! unknown is never applied after one that the same client begins later on that key.

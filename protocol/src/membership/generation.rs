@@ -2,8 +2,9 @@
 //!
 //! **Promise.** A rebuilt node repeats no dot and no ballot of its lost directories, although it has forgotten them.
 //!
-//! The cluster grants each generation to one directory. A generation owns a range of each counter of the node, above
-//! the ranges of all earlier ones. So no stored form and no message needs a further field.
+//! The cluster grants each generation to one data directory. The generation is stored in the high bits of the node's
+//! counters. So a generation owns a range of each counter, above the ranges of all earlier generations, and no stored
+//! form and no message needs a further field.
 //!
 //! | counter | bits below the generation |
 //! |---|--:|

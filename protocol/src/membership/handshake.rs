@@ -1,8 +1,9 @@
-//! Peer handshake: whether a node accepts a peer's hello.
+//! Peer handshake: whether a node accepts a peer that connects. The check keeps out other clusters, and nodes that have
+//! lost data.
 //!
-//! The node checks, in this order, that the peer is a member ([`welcome`]), that it has its current data directory
-//! ([`is_current`], [`meet`]), and that its incarnation was stored ([`vouches`]). The peer counts the responses in
-//! [`crate::membership::identity`].
+//! The node checks, in this order, that the peer is a member ([`welcome`]), that the peer runs on its current data
+//! directory ([`is_current`], [`meet`]), and that this node has stored the peer's *incarnation*, the id of its present
+//! process ([`vouches`]). The peer counts the responses in [`crate::membership::identity`].
 
 use quorate_ring::NodeId;
 

@@ -1,5 +1,8 @@
 //! Rebalancing: when a partition may switch to its new replicas, and when a former replica may drop its copy.
 //!
+//! Keys move in *groups*: the keys of one partition in the buckets that share their replicas. A *pull* is one
+//! anti-entropy sync, in which a replica fetches what it lacks from one peer.
+//!
 //! **Promise.** A move ends only when every majority of the new replicas holds, for each key, everything that a
 //! majority of the old ones has acknowledged or chosen. No node drops anything that others lack.
 //!

@@ -1,4 +1,8 @@
-//! Changing a tree: copies the paths to the changed rows, and links to all other pages.
+//! Tree building: makes the next version of an immutable page tree. Only the pages on the paths to the changed rows are
+//! copied. All other pages are shared with the old version.
+//!
+//! A page is a sorted list of *cells*: rows in a leaf, and links to children elsewhere. Page boundaries depend only on
+//! the content, so equal rows give equal trees.
 //!
 //! **Rule.** A page ends with a cell if a hash of the cell's key and level says so, or if no cell follows. A row is the
 //! more likely to end its leaf the larger it is. The root is the only page of the lowest level that has just one.

@@ -1,6 +1,7 @@
-//! Reading a tree: by key, by rank, and by what two versions do not share.
+//! Tree reading: finds the rows of a page tree by key or by rank, and finds the rows in which two versions differ.
 //!
-//! The first byte of a row's value is 1 if the row has a rank, and 0 otherwise.
+//! A row's *rank* is its index among the rows that count. The first byte of a row's value is 1 if the row counts, and 0
+//! otherwise.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -15,10 +15,10 @@
 //! - *Upon a claim at its source*: it must still have accepted that very ballot. A lower one would mean
 //!   that the key was deleted and purged meanwhile.
 //!
-//! **Eventual writes.** A reader that needs no token may also claim the chosen state together with the eventual writes
-//! that the state has not absorbed. Before that claim is confirmed, *all* replicas must share it: they have accepted
-//! that very ballot, have promised no higher one, and hold those very writes. Then no replica ever accepts a later
-//! state that lacks the writes:
+//! **Eventual writes.** A Paxos round *absorbs* eventual writes into its state. A reader that needs no version token
+//! may also claim the chosen state together with the eventual writes that the state has not absorbed. Before that claim
+//! is confirmed, *all* replicas must share it: they have accepted that very ballot, have promised no higher one, and
+//! hold those very writes. Then no replica ever accepts a later state that lacks the writes:
 //! - A promise from now on reports them.
 //! - A replica rejects the ballot of an earlier promise that a crash or a purge has hidden.
 //! - A replica whose promise the proposer has not used [checks](super::proposer) the state.

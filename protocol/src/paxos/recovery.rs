@@ -1,11 +1,12 @@
-//! Paxos after a disaster recovery: the newest state that is left may be older than what replicas show.
+//! Paxos after a disaster recovery: when most replicas of a key are lost, the newest Paxos state that survives may be
+//! older than states that were chosen and read.
 //!
 //! **Promise.** No write reuses the dot of a lost state. Hints, former replicas and clients may still hold a context
 //! with that dot, and would make the write count as replaced.
 //!
 //! **Rules.**
-//! - *Upon the first round after a recovery*: add a dot far above all lost ones to the context. The token stays, so a
-//!   key that has lost nothing keeps its promises.
+//! - *Upon the first round after a recovery*: add a dot far above all lost ones to the state's context. The key's
+//!   version token stays the same, so a key that has lost nothing keeps its guarantees.
 //! - *Upon the next change*: go on from the highest dot of the register that the context has.
 
 use std::borrow::Cow;

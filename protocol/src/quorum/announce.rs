@@ -1,4 +1,8 @@
-//! The first round of a write: a write at a strict level announces its dot to a majority, and a blind one reads it.
+//! Write announcements: the first round of a write at a strict level, which makes retries safe.
+//!
+//! The coordinator *announces* the write's dot (its unique name) to a majority before it stores the write. So a retry
+//! learns the dots of all earlier *attempts*. A *blind* write, which has no context, also reads the majority's versions
+//! in this round, and replaces them. A context *covers* a dot if it counts that write as seen.
 //!
 //! **Promise.** An acknowledged blind write has replaced every write that was acknowledged at a strict level before the
 //! blind write began. No earlier attempt of an acknowledged write comes back once a later write has replaced it. A

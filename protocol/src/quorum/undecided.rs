@@ -1,4 +1,6 @@
-//! Undecided Paxos state under a quorum read: how the read comes to see linearizable writes.
+//! Quorum reads of undecided Paxos state: how a read at `quorum` sees linearizable writes.
+//!
+//! A state is *undecided* at a replica that has accepted the state, but does not know whether a majority has.
 //!
 //! **Promise.** A read at `quorum` or `all` sees every state that was chosen before it began, and every transaction
 //! that was committed by then. It shows no state that is not chosen. So do blind writes and commands at these levels.

@@ -1,13 +1,16 @@
 //! Minting: a coordinator gives a write its dot, decides what it replaces, and merges it into its own record.
 //!
+//! A *dot* is the unique name of a write. A *blind* write has no context. An *attempt* is one try of a client to send a
+//! write. A *stamp* is a reading of the hybrid logical clock.
+//!
 //! **Rules.**
 //! - *A blind write* replaces what its coordinator holds, what its [first round](crate::quorum::announce) has found,
 //!   what its session has seen, and its own earlier attempts. Any other write replaces its context, and its own earlier
 //!   attempts.
 //! - *Upon a retry that finds all its earlier attempts*: write back what was found. Others may have seen the write.
-//! - *Upon one that finds some*: replace only those attempts, and the write's context. A missing one may have replaced
-//!   all that was found.
-//! - *Upon one that may not know all its attempts*: do the same. Only clocks could tell what had seen them. So the
+//! - *Upon a retry that finds only some*: replace only those attempts, and the write's context. A missing attempt may
+//!   have replaced all that was found.
+//! - *Upon a retry that may not know all its attempts*: do the same. Only clocks could tell what had seen them. So the
 //!   value is not [blind](crate::Version::is_blind), and hides no other. If the key was deleted meanwhile, refuse.
 //! - *The stamp* of a write is above that of every version which its coordinator holds or has found. But a blind retry
 //!   that leaves versions in place is stamped as of its first attempt, so that it overwrites no later put.

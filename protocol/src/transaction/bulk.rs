@@ -1,4 +1,5 @@
-//! Bulk transactions: those with more keys than a vote can name, more commands than a round can carry, or key ranges.
+//! Bulk transactions: transactions that are too large for the ordinary commit protocol. They have more keys than a vote
+//! can list, more commands than a Paxos round can carry, or key ranges.
 //!
 //! Only a gateway in the node's process can ask for one. `quorate_node::transaction::bulk` commits it.
 

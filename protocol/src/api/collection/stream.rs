@@ -1,4 +1,5 @@
-//! Streams: the little that the store must know to distinguish a stream from other hashes.
+//! Streams: a Redis stream is stored as a hash. This module tells a stream from other hashes by the names of its
+//! fields.
 //!
 //! A hash is a stream if it has the field [`HEAD`], and its last field has a name that streams use. A stream refuses a
 //! command that names only other fields. So a hash command cannot damage a stream, but a restore can write a stream in

@@ -1,10 +1,12 @@
-//! Wanted copies: a bucket keeps as many copies as it wants, as far as there are nodes for them.
+//! Wanted copies: the number of copies that a bucket should have. A cluster with too few nodes keeps fewer, and adds
+//! copies as nodes join.
 //!
 //! **Rules.** A change of the copies is the same move as after `quorate bucket set --replicas`.
 //! - *Upon a bucket that is created with as many copies as `default` keeps*: it wants as many as `default` wants.
-//! - *Upon a member that joins or gets its share again*: each bucket grows toward its wanted copies.
+//! - *Upon a member that joins or is no longer drained*: each bucket grows toward its wanted copies.
 //! - *Upon a join that is taken back*: each bucket shrinks to the members that stay.
-//! - *Upon healing draining a member*: the same, but not below three, and only if that lets another bucket heal.
+//! - *When self-healing drains a member*: each bucket shrinks likewise, but not below three, and only if that lets
+//!   another bucket heal.
 //!
 //! A bucket from before version 22 has no wanted copies until somebody names them. Copies by region never change here.
 

@@ -1,4 +1,6 @@
-//! Damage repair: which groups a node drops and refills when its disk is damaged.
+//! Damage repair: which data a node with a damaged disk may drop, and pull again from the other replicas.
+//!
+//! The unit is a *group*: the keys of one partition in the buckets that share their replicas.
 //!
 //! **Promise.** A node drops a group only if enough other replicas have sent a Merkle sum of their whole copy: with
 //! three replicas, both others. While one of those is unreachable or damaged too, the node keeps its copy.

@@ -1,4 +1,5 @@
-//! Layout change guards: what a node checks before a change, beside what [`Layout::changed`] refuses.
+//! Preconditions of layout changes: the checks that need more than the layout, such as whether a member that is to be
+//! given up still answers. [`Layout::changed`] makes the other checks.
 
 use std::fmt;
 

@@ -1,5 +1,7 @@
 //! Self-healing: the cluster drains a member that stays out of reach, and undoes the drain when the member returns.
 //!
+//! To *drain* a member is to move its copies to other members. To *give it up* is to declare its data lost.
+//!
 //! **Promise.** Healing only drains, which loses nothing: the member stays a former replica until it has handed over
 //! what it alone holds. Healing never gives a member up, and never undoes an operator's drain.
 //!
@@ -8,7 +10,7 @@
 //!   way. The outages of a member add up until it stays up for as long as a return takes.
 //! - *Upon many members being down*: wait [`MANY_DOWN_TIMES`] as long. The network is the likelier cause then.
 //! - *Upon such a member serving again, and a majority reaching it* for [`RETURN_MICROS`], or for `heal_after` if that
-//!   is shorter: give the member its share again. So a member that flaps moves its keys at most once per `heal_after`.
+//!   is shorter: undo the drain. So a member that flaps moves its keys at most once per `heal_after`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! Disaster recovery: a cluster goes on after most copies of some keys are gone for good.
 //!
-//! The register's replicas choose every other layout. Most of them may be gone too, and then no layout can follow. So
-//! on an operator's request one node makes this layout alone, and sends it to the surviving nodes.
+//! Normally a Paxos register chooses each layout. Most replicas of that register may be gone too, and then no layout
+//! can follow. So on an operator's request one node makes the next layout alone, and sends it to the surviving nodes.
 //!
 //! **Promise.** Every key is served again, from the copies that are left. Acknowledged writes may be missing.
 //!

@@ -1,13 +1,16 @@
-//! The survivor of two replicas: a group moves on without its other replica, if that one is down and is to go.
+//! Moves from a surviving replica: keys with two copies can move to new replicas although one of the two old replicas
+//! is down, if that one is to be replaced.
 //!
 //! A move needs a majority of the old replicas to decide its undecided keys, and a majority of two is both. So a dead
 //! replica would stop the move for good.
 //!
-//! **Rule.** The survivor alone stands for the old replicas, and the other one is a former replica at once.
+//! **Rule.** The replica that is up, the *survivor*, alone counts as the old replicas. The other one becomes a former
+//! replica at once.
 //!
-//! **Why that is safe.** Every majority of the two has the survivor. So it meets every quorum of the move, and holds
-//! all that was acknowledged or chosen. A quorum of the move also needs a majority of the new replicas, so a write
-//! still gets two copies. The former replica hands over its weak writes when it returns, as after any move.
+//! **Why that is safe.** Every majority of the two includes the survivor. So such a majority overlaps every quorum of
+//! the move, and the survivor holds all that was acknowledged or chosen. A quorum of the move also needs a majority of
+//! the new replicas, so a write still gets two copies. The former replica hands over its weak writes when it returns,
+//! as after any move.
 
 use quorate_ring::{NodeId, PreferenceList};
 

@@ -1,13 +1,15 @@
-//! Offers: a round in one round trip, without a leader or a lease.
+//! Paxos offers: both phases of a round in one round trip, without a leader or a lease. An *offer* is one message that
+//! acts as both `Prepare` and `Accept`.
 //!
 //! With three replicas, the proposer's own acceptor and any one peer are a majority. So that peer can finish the first
-//! phase itself. A peer that accepts an offer has taken part in an ordinary round, whose promise and `Accept` took no
-//! time.
+//! phase itself. A peer that accepts an offer has taken part in an ordinary round, in which the `Accept` came right
+//! after the peer's promise.
 //!
 //! **Rules.**
 //! - *Upon a round that may offer*: ask only the own acceptor to promise. Build the next state from that promise, and
 //!   send the state to the peers in an [`Offer`](PaxosRequest::Offer).
-//! - A peer accepts an offer only if its own promise would have changed nothing ([`OfferBasis`]).
+//! - A peer accepts an offer only if the proposer would have built the same state with that peer's promise
+//!   ([`OfferBasis`]).
 //! - *Upon the first peer's acceptance*: the offer becomes an ordinary `Accept`. Only now may the own acceptor accept.
 //! - *Upon refusals*: the round is lost, like any other. The next rounds have a first phase.
 //! - *Upon a round that may need no second phase*, a missing page, or no own promise: send no offer, and ask all

@@ -1,8 +1,10 @@
-//! A proposer that lacks pages of a collection.
+//! Page faults in a proposer: the next state of a large collection may need pages that are not in memory. The round
+//! then pauses while the node fetches them.
 //!
 //! **Rules.**
-//! - *Upon a missing page*: send and answer nothing, and keep the promises. To Paxos they have merely come later.
-//! - *Upon the pages*: build the next state again. If the node could not get them, begin a new round.
+//! - *Upon a missing page*: send and answer nothing, and keep the promises. That is safe: to Paxos it is as if the
+//!   promises had arrived later.
+//! - *Upon the fetched pages*: build the next state again. If the node could not get them, begin a new round.
 //! - *Upon operations that need more pages than memory allows*: refuse them.
 
 use super::{Out, Phase, Promises, Proposer};

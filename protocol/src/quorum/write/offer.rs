@@ -1,10 +1,11 @@
 //! Offers: a put or delete at a strict level takes one round trip, if the coordinator and any one peer are a majority.
 //!
-//! The coordinator joins both rounds of the write in one message, an [`Offer`].
+//! Such a write otherwise takes two rounds: the coordinator announces the write's dot to a majority, and then
+//! replicates the write. An [`Offer`] joins both rounds in one message.
 //!
 //! **Rules.**
 //! - *Upon start*: the coordinator announces the write to its own replica only. It *drafts* the write from what that
-//!   replica holds, and stores nothing. It sends the draft to its prompt peers.
+//!   replica holds, and stores nothing. It sends the draft to the peers that are up and have not stalled.
 //! - *Upon an offer*: a replica notes the announcement. It stores the draft, unless the start deadline has passed, or
 //!   the write is blind and the replica may hold something that the draft does not replace. Otherwise it *declines*,
 //!   and answers as to an announcement.

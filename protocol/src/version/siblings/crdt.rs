@@ -1,14 +1,16 @@
 //! CRDTs: the collection entries and counts that a key holds beside plain versions.
 //!
-//! A key is a map of *fields* ([`Place`]): a hash field, a member, or the plain value. Each is a sibling set, and all
-//! share one context. So a removed field needs no tombstone. Readers do not see a field's siblings: they merge by rule.
+//! A key is a map of *fields* ([`Place`]): a hash field, a member, or the plain value. Each field is a sibling set,
+//! whose versions are called *items*: texts, counts or expiry dates. All fields share one context. So a removed field
+//! needs no tombstone. Readers do not see a field's siblings: they merge by rule.
 //!
 //! **Rules.**
 //! - *Upon merging*: an item stays if both have it, or one has it and the other has not seen its dot in that field.
 //! - A field may have seen more than the key: a delta carries its coordinator's whole context of each touched field.
 //!   The field is *ahead* until the key has seen all of that.
 //! - *A field shows* its newest text, by clock, then dot. If that is a number, or there is none, the counts are added.
-//! - A node adds only to its own count. The latest removal since that count began is subtracted from it.
+//! - A counter has one *count* for each node, and a node adds only to its own count. The latest removal since that
+//!   count began is subtracted from it.
 //! - Of several expiry dates the latest holds, and *never* is later than all.
 //!
 //! Sources: Almeida, Shoker, Baquero, *Delta State Replicated Data Types* (2018); Baquero, Almeida, Lerche, *The

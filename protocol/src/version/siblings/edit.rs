@@ -7,10 +7,13 @@
 //! - Every operation takes one dot: also a removal, and also an add of a member that is there.
 //! - Its *delta* has that dot, and the items and the context of each field that it touched.
 //! - A put or delete of the key touches all fields. Its delta is the whole state afterwards.
-//! - *Upon removing another node's count*: note how much was removed. That node may be adding to it right now.
-//! - Only that node drops such a note, once it has no count there. After a crash it is another node in this sense.
+//! - *Upon removing another node's count (its share of a counter)*: note how much was removed. That node may be adding
+//!   to it right now.
+//! - Only that node drops such a note, once it has no count in the field. After a crash, the node counts as another
+//!   node for this rule.
 //! - *Upon a retry that finds an entry of an earlier attempt*: count that entry in the result as that attempt did.
-//! - A Paxos write keeps no count. It puts the sum. If it builds on the plain value, it refuses a key with siblings.
+//! - A Paxos write keeps no counts per node. It stores their sum as a value. If it builds on the plain value, it
+//!   refuses a key with siblings.
 //! - An operation first removes what has expired. Only Paxos does so with entries and counts: a single node may have
 //!   missed a later date. A collection without entries has no expiry.
 

@@ -1,5 +1,8 @@
-//! The encoding of a sibling set. Paged entries follow the fields as one more of them, so a set without any has the
-//! bytes of protocol 18 and data format 12. So has a version that is not blind.
+//! Sibling set encoding: the bytes of a key's versions on the disk and on the wire.
+//!
+//! The encoding extends that of protocol 18 and data format 12. The entries that lie in pages are encoded as one more
+//! field, after the others. So a set without such entries has the same bytes as in those formats, and so has a version
+//! that is not from a blind put.
 
 use bytes::Bytes;
 use serde::ser::SerializeSeq;

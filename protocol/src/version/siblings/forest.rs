@@ -1,4 +1,5 @@
-//! Forest: the entries of a key as rows of [trees](crate::pages).
+//! Forest: the [page trees](crate::pages) that hold one large collection. This module maps the collection's entries to
+//! the rows of those trees.
 //!
 //! | tree | key | value |
 //! |---|---|---|
@@ -7,8 +8,8 @@
 //! | 5: counts | the kind, and the name | the field's counts, and its notes of removed ones |
 //!
 //! The last two trees are derived from the others. A name of more than [`NAME_BYTES`] is cut in the key and followed by
-//! its hash, because links repeat keys. The value then has the whole name. Reads sort a *run* of names that are cut
-//! alike.
+//! its hash, because the inner pages of a tree repeat row keys. The value then has the whole name. Long names with the
+//! same beginning are then ordered by their hashes, so a read sorts each such *run* by name.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

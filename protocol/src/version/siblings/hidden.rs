@@ -1,4 +1,5 @@
-//! Hidden siblings: a reader that is shown only the newest value does not get an older one when that expires.
+//! Hidden siblings: when the newest of several concurrent values expires, the older values must not reappear for
+//! readers that see only the newest, such as Redis clients.
 //!
 //! The older siblings stay, because other clients see all concurrent writes. The expired value leaves a tombstone with
 //! its stamp. While no value is newer than that tombstone, the key is absent for Redis clients and for commands.

@@ -1,15 +1,16 @@
-//! Join: merges the entries of two versions of a key by the rule of [`crdt`](super::crdt), and reads only the subtrees
-//! that can matter.
+//! Join: merges two versions of a large collection by the rule of [`crdt`](super::crdt), and reads only the subtrees of
+//! their page trees that can affect the result.
 //!
 //! **Rules.** The result is one version, the *base*, with changes at three kinds of fields.
-//! - Fields that are ahead in either version.
-//! - *Additions*: those of the other version, but not in subtrees whose dots the base has all seen.
-//! - *Removals*: those of the base, but only in subtrees with a dot that both have seen.
+//! - Fields that are *ahead* in either version: their own context has dots that the key's context lacks.
+//! - *Additions*: fields of the other version, but not in subtrees whose dots the base has all seen.
+//! - *Removals*: fields of the base, but only in subtrees with a dot that both have seen.
 //!
-//! Subtrees that both versions share are skipped. So a delta costs its fields, and a delete the adds that it missed.
+//! Subtrees that both versions share are skipped. So the cost of merging a delta follows the number of its fields, and
+//! the cost of merging a delete follows the number of adds that the delete has not seen.
 //!
 //! Writes go on during a long join. To merge them into its result, the removals are searched among the differences
-//! between the view that it had and the newer one: a three-way merge.
+//! between the replica's version at the start of the join and its newer version: a three-way merge.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,15 @@
-//! Paged collections: a sibling set whose entries lie in a [forest](super::forest), and which holds only the roots.
+//! Paged collections: the sibling set of a large collection holds only the roots of page trees. The entries lie in the
+//! pages of those trees, the [forest](super::forest).
+//!
+//! Merging two such sets may need pages that are not in memory. So a merge can be left unfinished, and is completed
+//! (*settled*) later.
 //!
 //! **Promise.** Such a set is a value like any other: replicas compare, merge, propose and store it by the same rules.
 //!
 //! **Rules.**
-//! - *Upon merging* with a version that has seen strictly more: take its entries. Every removal has a dot, so it has
-//!   all of them. A put with a [partial](crate::replica::Seen::Partial) context keeps that true. Purges take
-//!   no dot, so the merge also checks the dot ranges of both versions.
+//! - *Upon merging* with a version that has seen strictly more: take its entries. Every removal has a dot, so that
+//!   version has all removals. A put with a [partial](crate::replica::Seen::Partial) context keeps that true. Purges
+//!   take no dot, so the merge also checks the dot ranges of both versions.
 //! - *Upon any other merge*: keep both versions as *layers*. That reads no page, and so cannot fail or wait.
 //! - *Upon settling*: [join](super::join) the layers. Then the entries lie inline if they are few, and otherwise in
 //!   pages. So equal entries have one form. A node settles a set before it stores, edits or shows it.

@@ -1,4 +1,4 @@
-//! Reading a part of a collection, in either form.
+//! Collection reads: answers a query about a collection, whether its entries lie in the key's record or in pages.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;

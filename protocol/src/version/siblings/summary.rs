@@ -1,4 +1,5 @@
-//! The summary of inline fields: their counts, sizes, newest stamps and digest.
+//! Cached summary of a small collection, whose fields lie in the key's record: their counts, sizes, newest stamps and
+//! digest.
 //!
 //! A read of one entry needs all of these, and a cached record is read many times. So the summary is computed once, in
 //! one pass, and is dropped upon any change of the fields.

@@ -1,5 +1,8 @@
-//! The editor's access to entries. For a paged collection the editor loads the fields that a command names, changes
-//! them like inline fields, and stores them afterwards. So both forms follow the same rules.
+//! Entry access for CRDT operations: lets a command treat small and large collections alike.
+//!
+//! A small collection has its fields *inline*, in the key's record. A large one has them in pages. The editor loads
+//! from the pages the fields that a command names, changes them like inline fields, and stores them afterwards. So both
+//! forms follow the same rules.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
