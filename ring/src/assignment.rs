@@ -4,9 +4,10 @@
 //! within its capacity. The outcome depends on the set of members only.
 //!
 //! **Rules.**
-//! 1. *Sweep.* All partitions walk the ring in step: a distance grows from nothing to a whole arc. Upon meeting the
-//!    token of a member m in the arc of a partition p, m becomes a home of p, if p has fewer than N homes, m has room,
-//!    and the homes of p can still spread over enough zones.
+//! 1. *Sweep.* Each partition has an arc of the consistent-hash ring, in which every member has one token. All
+//!    partitions walk along their arcs *in step*, which means at the same speed. When a partition p meets the token of
+//!    a member m, m becomes a *home* (a replica) of p, if p has fewer than N homes, m has room, and the homes of p can
+//!    still spread over enough zones.
 //! 2. *Repair.* If a partition has too few homes after the sweep (all members that it lacks were full), find the
 //!    shortest chain of exchanges: p takes member m1, who hands a partition to m2, who hands one to m3, ..., who has
 //!    room.

@@ -1,4 +1,7 @@
-//! How many copies a node may take, and how copies spread over zones.
+//! Node capacity: how many copies of partitions a node may take, and how the copies spread over zones.
+//!
+//! A node's *share* is the number of copies that it would hold in a perfectly balanced ring. Its *capacity* is a limit
+//! a little above the share.
 //!
 //! **Promise.** Without zones no node holds more than ceil(1.1 x its share) copies, and two more beyond 16
 //! nodes: there a node has so few copies that a tight capacity would move too many. Shares are proportional to weights,
