@@ -1,7 +1,7 @@
-//! This machine's clocks.
+//! Clocks: the wall clock of this machine, and its monotonic clock, whose readings are called *ticks*.
 //!
-//! The `skew` fault shifts the wall clock, but not the ticks. Ticks and timers follow tokio's clock, so virtual time
-//! drives the node. In a simulation it drives the wall clock too.
+//! The `skew` fault shifts the wall clock, but not the ticks. Ticks and timers follow tokio's clock, so a test can run
+//! the node in virtual time. In a simulation, virtual time drives the wall clock too.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,5 +1,7 @@
-//! Ends a busy task upon a rare event. Unlike `select!`, this does not poll the event with each request: that takes a
-//! lock which all connections share.
+//! Cheap cancellation: runs a busy future until a rare event occurs, such as the node's stop.
+//!
+//! `select!` would poll the event each time the future wakes, which takes a lock that all connections share. Here the
+//! event is polled again only after it has woken the task.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};

@@ -1,8 +1,9 @@
-//! Postponed wake-ups: work that arrives together leaves together.
+//! Postponed wake-ups: lets the requests and writes that one task produces share network messages and disk syncs.
 //!
-//! A link's pump and the committing thread begin with the first request or write that they find. On another core they
-//! would split the votes of one transaction into dozens of messages and syncs. So a task that handles many keys at once
-//! wakes them only when it has queued everything. Nothing waits for that task: any other task still wakes them at once.
+//! The task that sends to a peer, and the thread that commits to the disk, start work as soon as they find one request
+//! or write. On another core they would split the votes of one transaction into dozens of messages and syncs. So a task
+//! that handles many keys at once wakes them only when it has queued everything. Nothing waits for that task: any other
+//! task still wakes them at once.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;

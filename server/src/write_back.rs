@@ -1,9 +1,11 @@
-//! Write-back: stores the Paxos state that only memory holds.
+//! Write-back: a background task that writes to the disk the Paxos state that only memory holds. Each periodic pass of
+//! the task is a *sweep*.
 //!
 //! **Promise.** A replica's promises, and what it has learnt to be chosen, reach the disk after about [`AFTER`] sweeps,
 //! so a restart has little to recover. Safety does not depend on it: see [`quorate_protocol::paxos::volatile`].
 //!
-//! *Upon a sweep*: write, of each stripe of the store, a few keys that have rested for long enough.
+//! *Upon a sweep*: write a few keys from each of the store's lock stripes, among the keys whose state has been in
+//! memory for long enough.
 
 use std::sync::Arc;
 use std::time::Duration;

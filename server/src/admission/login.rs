@@ -1,4 +1,5 @@
-//! Authentication: TLS, and password hashing, one hash at a time. [`quorate_node::admission::auth`] has the rules.
+//! Authentication: the TLS handshake and the password check of a caller. The node computes one password hash at a time.
+//! [`quorate_node::admission::auth`] has the rules.
 
 use std::fs;
 use std::sync::Arc;

@@ -1,5 +1,7 @@
-//! Layout exchange: the headers of peers, and changes that operators request. [`quorate_node::reconfiguration::layout`]
-//! agrees on layouts and applies them.
+//! Layout exchange: sends and receives newer cluster layouts in the headers of peer messages, and serves the layout
+//! changes that operators request.
+//!
+//! [`quorate_node::reconfiguration::layout`] agrees on layouts and applies them.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Split brain: the signs that a second cluster has this one's name.
+//! Split-brain detection: notices from a refused handshake that a second cluster has the same name as this one, and
+//! reports that in the log and in a metric.
 
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;

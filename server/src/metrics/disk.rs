@@ -1,4 +1,4 @@
-//! Metrics of disk space, and of what the store has stopped doing.
+//! Disk metrics: free space, and whether the store refuses values, slows writes down or has stopped compactions.
 
 use std::sync::atomic::AtomicU64;
 

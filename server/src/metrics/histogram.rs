@@ -1,4 +1,4 @@
-//! A histogram without a lock. All requests of a node would share that of the library's.
+//! A lock-free histogram. The histogram of `prometheus_client` has a lock, which all requests of a node would share.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Series cache: finds the series of a frequent label without the lock of its family.
+//! Series cache: caches Prometheus series by their labels, so that recording a value usually takes no lock.
 
 use std::hash::{BuildHasher, Hash};
 use std::sync::OnceLock;

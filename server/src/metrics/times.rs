@@ -1,4 +1,5 @@
-//! Histograms of times from microseconds to seconds, fine enough to draw a distribution again from what was scraped.
+//! Latency histograms: logarithmic buckets from microseconds to seconds. The buckets are fine enough to plot a latency
+//! distribution from the scraped metrics.
 
 use crate::metrics::histogram::Histogram;
 

@@ -1,4 +1,6 @@
-//! Top keys in bounded memory. A full table drops its lesser half, so a figure is a lower bound.
+//! Top keys: tracks the keys with the highest figures, such as the most requests, in bounded memory.
+//!
+//! A full table drops the half of its keys with the lowest figures. So a reported figure is a lower bound.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,12 @@
-//! Faults of single writes: a test sets a *trap* for the next write of a key with some prefix.
+//! Fault injection for single writes: a test sets a *trap* for the next write of a key with some prefix. The trap holds
+//! the write back until the test releases it, or loses the write's answer.
 //!
 //! **Promise.** A trap catches one operation with all its attempts, through whichever node and interface they come.
 //!
 //! **Rules.** Every node has all traps.
 //! - *Upon a write that one of this node's traps fits*: offer it to the members in the order of their ids. The first
-//!   that answers decides, so two writes at two nodes cannot spring one trap. The others then catch the operation too.
+//!   that answers decides, so two writes at two nodes cannot both be caught by one trap. The other members then catch
+//!   the operation too.
 //! - *Upon an attempt of an operation that is held*: begin it only after the release.
 //! - *Upon the success of an operation whose answer is to be lost*: release the operation at all members, so that the
 //!   caller can retry it, and answer that its outcome is unknown.

@@ -1,13 +1,15 @@
 //! Request batching: which requests to a replica share a message.
 //!
-//! A message costs both sides more than its requests do. So the pump yields before it sends one, up to [`YIELDS_MAX`]
-//! times, as long as each yield brings more requests. On an idle node no other task is ready, and a request leaves at
-//! once. The busier the node, the longer a yield takes, and the more requests share a message. Answers end a yield
-//! early, and are handled after it. While yields bring nothing, the pump skips most of them: the next round of a busy
-//! key must not wait until the answers of the last one are written.
+//! A message costs both sides more than the requests in it do. So the *pump*, the task that writes to a peer's socket,
+//! yields to other tasks before it sends a message, up to [`YIELDS_MAX`] times, as long as each yield brings more
+//! requests. On an idle node no other task is ready, and a request leaves at once. The busier the node, the longer a
+//! yield takes, and the more requests share a message. Answers end a yield early, and are handled after it. While
+//! yields bring nothing, the pump skips most of them: the next Paxos round of a busy key must not wait until the
+//! answers of the last round are written.
 //!
-//! A notification needs no answer. It goes with the next message, or alone after [`NOTIFY_WITHIN`].
-//! Requests whose answers wait for the disk go in other messages than those whose answers do not.
+//! A *notification*, such as the news that a Paxos state was chosen, needs no answer. It goes with the next message, or
+//! alone after [`NOTIFY_WITHIN`]. Requests whose answers wait for the disk go in other messages than those whose
+//! answers do not.
 
 use std::pin::Pin;
 use std::sync::Arc;

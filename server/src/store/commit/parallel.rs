@@ -1,6 +1,7 @@
-//! Parallel commit: on a large machine, several threads write one large batch. Most of its time goes into memtables.
+//! Parallel commit: on a large machine, several threads write one large batch, because most of a batch's time goes into
+//! memtable inserts. Each thread writes one *share* of the batch.
 //!
-//! **Promise.** The next batch begins only when all *shares* of this one are synced. A crash may keep some shares and
+//! **Promise.** The next batch begins only when all shares of this one are synced. A crash may keep some shares and
 //! lose others. So only a batch of plain records is divided, and a partition stays in one share: nothing else depends
 //! on the order of writes that are not acknowledged. The simulator's disk crashes in the same way.
 //!

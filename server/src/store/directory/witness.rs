@@ -1,4 +1,7 @@
-//! Rollback detection: an empty directory in the database, whose name holds the database's position.
+//! Rollback detection: notices at a start that the database was restored from a backup.
+//!
+//! The *witness* is an empty directory among the database's files. Its name holds the database's *position*, a number
+//! that grows with each synced write.
 //!
 //! ```text
 //! witness-BOOT-POSITION-INODE-BIRTH

@@ -1,4 +1,7 @@
-//! Incarnations: one entry for each start on this data directory. See [`quorate_protocol::membership::incarnation`].
+//! Incarnations on disk: stores one entry for each start of the node on this data directory. Peers use this history to
+//! tell the directory from an old copy.
+//!
+//! [`quorate_protocol::membership::incarnation`] has the rules.
 
 use quorate_protocol::BootId;
 use quorate_protocol::membership::incarnation::{Incarnations, Run};

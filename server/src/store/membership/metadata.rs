@@ -1,4 +1,7 @@
-//! Node metadata on disk: [`quorate_node::replica::metadata`] with the directory's nonce.
+//! Node metadata on disk: stores how often the node has started, and which ids it has reserved.
+//! [`quorate_node::replica::metadata`] has the rules.
+//!
+//! The record also has the data directory's random id (its *nonce*), which ties the database to the file `identity`.
 
 use bytes::Bytes;
 use quorate_node::replica::metadata::{Blocks, Metadata};

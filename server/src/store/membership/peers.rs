@@ -1,4 +1,7 @@
-//! Peer incarnations on disk, see [`quorate_node::replica::storage::PeerIncarnations`].
+//! Peer incarnations on disk: loads which process of each peer this node has last accepted, so that the node can refuse
+//! a peer that has lost data.
+//!
+//! [`quorate_node::replica::storage::PeerIncarnations`] has the rules.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,11 @@
-//! Reads of records that are in no cache of this process. They may wait for the disk, so other threads make them.
+//! Record fetching: reads from RocksDB the records that are in no cache of this process. Such a read may wait for the
+//! disk, so it runs on a separate thread.
 //!
-//! While the page cache answers the reads, waking a thread costs more than a read. So the reads of one turn of the
-//! runtime share a thread. While the disk is slower, each read has its own thread.
+//! While the operating system's page cache answers the reads, waking a thread costs more than a read. So the reads that
+//! arrive together share a thread. While the disk is slower, each read has its own thread.
 //!
-//! A request first probes the block cache in its own thread. While most probes miss, it saves that lookup.
+//! A request first probes RocksDB's block cache in its own thread. While most probes miss, most requests skip the
+//! probe.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

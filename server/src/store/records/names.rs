@@ -1,6 +1,9 @@
 //! Name index: the keys of a bucket in one order, whatever their partitions. A short scan needs one seek there, and not
 //! one for each partition. The rows lie in the table of the [repair index](crate::store::repair::index).
 //!
+//! A key's row in this index is its *name*. A *part* is one bucket in one partition, and a *wipe* drops all its
+//! records.
+//!
 //! ```text
 //! | n | bucket, u32 BE | key |              ->  partition, u16 BE
 //! | N |                                     ->  the first record that has no name yet
@@ -14,7 +17,8 @@
 //! - *Upon a record that appears or goes*: write or delete its name in the same batch.
 //! - *Upon a directory of format 15 without names*: fill them in, like the repair index. Earlier releases keep no
 //!   names, so the index begins only when none of them can open the directory.
-//! - *Upon a wipe*: the names of a part are no range. Leave a mark, and sweep the bucket's names in the background.
+//! - *Upon a wipe*: the names of a part are not contiguous, so no range deletion can remove them. Leave a mark, and
+//!   sweep the bucket's names in the background.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;

@@ -5,9 +5,11 @@
 //! | partition | bucket | 1 | key length, u32 BE | key | page id |  ->  the page
 //! ```
 //!
-//! The table also has the rows of [large values](super::values).
+//! A key is *marked* if it may have unused pages, which the next start then collects. The table also has the rows of
+//! [large values](super::values).
 //!
-//! A part has the same range here as among the records. So wipes, compactions and damage repair treat both alike.
+//! A *part* (one bucket in one partition) has the same key range here as among the records. So wipes, compactions and
+//! damage repair treat both alike.
 //!
 //! **Rules.**
 //! - *Upon the first page*: create the table.

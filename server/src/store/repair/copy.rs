@@ -1,4 +1,5 @@
-//! Bulk copy: stores one cursor for each part that has ever moved to this node.
+//! Bulk copy cursors: stores how far this node has copied each *part* (one bucket in one partition) that has ever moved
+//! to it. So a copy continues after a restart.
 
 use std::collections::BTreeMap;
 

@@ -1,15 +1,16 @@
-//! Lost table files: RocksDB cannot open them, and does not start with them.
+//! Lost table files: removes the table files that RocksDB cannot even open, because it does not start with them.
 //!
-//! **Promise.** The store refuses each part of a lost file until that part is wiped, also after a crash.
+//! **Promise.** The store refuses each *part* (one bucket in one partition) of a lost file until that part's records
+//! are dropped (*wiped*), also after a crash.
 //!
 //! **Rules.**
-//! - *Upon one that holds records*: its name and its first and last key are written down beside the database. Then it
+//! - *Upon a lost file of records*: its name and its first and last key are written down beside the database. Then it
 //!   is taken out. It is kept under another name: where there are no replicas, an expert may still read some of it.
-//! - *Upon one of hints*: it is taken out. Their targets get the writes by anti-entropy sync.
-//! - *Upon one of the index*: it is taken out, and the index is built again.
-//! - *Upon one of node metadata*: it is taken out if a copy was saved beside the database ([`save_metadata`]), as it is
-//!   when a store is closed. Else the database does not open.
-//! - *Once all its parts are wiped*: delete the note and the renamed file. See [`super::damage`].
+//! - *Upon a lost file of hints*: it is taken out. Their targets get the writes by anti-entropy sync.
+//! - *Upon a lost file of the index*: it is taken out, and the index is built again.
+//! - *Upon a lost file of node metadata*: it is taken out if a copy was saved beside the database ([`save_metadata`]),
+//!   as it is when a store is closed. Else the database does not open.
+//! - *Once all of a file's parts are wiped*: delete the note and the renamed file. See [`super::damage`].
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

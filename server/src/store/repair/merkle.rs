@@ -1,7 +1,7 @@
 //! Merkle trees of the store's records, see [`quorate_anti_entropy::merkle`].
 //!
-//! A start loads the trees from the [`index`] table. This file counts a part that has no stored tree, or checks a
-//! stored tree.
+//! A start loads the trees from the [`index`] table. This module reads all records of a *part* (one bucket in one
+//! partition), to build a tree that is missing, or to check a stored tree.
 
 use std::num::Wrapping;
 use std::time::{Duration, Instant};

@@ -1,10 +1,11 @@
-//! Rewriting: copies the readable parts of a damaged table file, so that the store can remove the file.
+//! Rewriting: writes the readable records of a damaged table file again, so that the store can remove the file. The
+//! unit is a *part*: one bucket in one partition.
 //!
 //! **Promise.** A rewrite changes nothing that a read shows. Once it has come to the end of a part, no file that was
 //! there before is needed for that part.
 //!
-//! A page is read by the committing thread, and goes first into the next batch: a range deletion that hides all older
-//! entries of its range, then its records. So no other write can come between reading and writing.
+//! The committing thread reads a range of records, and puts it at the front of the next batch: first a range deletion
+//! that hides all older entries of the range, then the records. So no other write can come between reading and writing.
 
 use std::sync::Arc;
 

@@ -1,14 +1,17 @@
-//! The first layout of a cluster of format 1, which had none: each node went by its configuration.
+//! First layout after a migration: builds the cluster layout for a data directory of format 1. That format stored no
+//! layout: each node placed keys by its configuration file.
 //!
 //! **Promise.** In this layout every key lives where it lived. Nodes whose configurations let them work together in
-//! format 1 found layouts with the same origin, so they go on to accept each other.
+//! format 1 build layouts with the same *origin*, the digest by which nodes recognise their cluster, so they go on to
+//! accept each other.
 //!
 //! **Rules.**
 //! - *Upon a setting that would place keys otherwise*: refuse. Format 1 wrote down partitions and replicas, and knew
 //!   neither weights nor other ring epochs than 1. It did not write down members or buckets.
-//! - *Upon more than 16 members*: place the groups without slack, as format 1 did. The layout describes the usual ring
-//!   all the same, which every release and client computes alike. The few groups that this ring places elsewhere then
-//!   move there, as they do after a change of members.
+//! - *Upon more than 16 members*: place the partitions without the extra capacity (*slack*) that nodes of large rings
+//!   now get, as format 1 did. The layout describes the usual ring all the same, which every release and client
+//!   computes alike. The few partitions that this ring places elsewhere then move there, as they do after a change of
+//!   members.
 //! - *Upon `fsync_before_ack`*: keep it, but leave it out of the origin. Nodes of format 1 did not compare it.
 
 use quorate_config::Config;
