@@ -41,6 +41,7 @@ const FILES: &[(&str, &str)] = &[
     ("/console/parts.js", include_str!("console/parts.js")),
     ("/console/ring.js", include_str!("console/ring.js")),
     ("/console/ring/wheel.js", include_str!("console/ring/wheel.js")),
+    ("/console/safety.js", include_str!("console/safety.js")),
     ("/console/screen.js", include_str!("console/screen.js")),
 ];
 

@@ -13,6 +13,7 @@ import * as faults from "./faults.js";
 import * as keys from "./keys.js";
 import { follow, live } from "./live.js";
 import * as overview from "./overview.js";
+import { consoleOf } from "./parts.js";
 import * as ring from "./ring.js";
 import { drawWith, patch, redraw } from "./screen.js";
 
@@ -49,7 +50,7 @@ function lostAlarm() {
     `${node} does not answer. This page shows the state of ${new Date(at_ms).toLocaleTimeString()}. `,
     "The console keeps trying.",
     others.length > 0 && " Other consoles:",
-    others.map((other) => [" ", html("a", { href: `http://${other.http}/${location.hash}` }, other.node)]),
+    others.map((other) => [" ", html("a", { href: consoleOf(other.http) + location.hash }, other.node)]),
   );
 }
 

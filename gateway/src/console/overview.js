@@ -3,7 +3,8 @@
 import { bucketNames, live } from "./live.js";
 import { load } from "./overview/load.js";
 import { regions } from "./overview/regions.js";
-import { LEVELS, age, are, badge, choice, masthead, size, table } from "./parts.js";
+import { LEVELS, age, badge, choice, consoleOf, masthead, size, table } from "./parts.js";
+import { advice, bucketWords, cannotReach, figures, headline, troublesOf, unreached } from "./safety.js";
 
 export const title = "Overview";
 
@@ -15,48 +16,43 @@ export const actions = {
 };
 
 export function view() {
-  const { name, node, nodes, buckets, partitions, epoch, safety } = live.cluster;
+  const { name, node, nodes, buckets, epoch } = live.cluster;
   const bucket = buckets.find((it) => it.name === bucketName) ?? buckets[0];
-  const unreached = nodes.filter(({ up }) => !up).map((it) => it.node);
-  const [verdict, figures] = safety.summary.split(". ");
-  const lede = `${figures} Cluster \`${name}\` as ${node} sees it: ${plural(nodes.length, "node")}, ` +
-    `${plural(bucket.replicas, "replica")} of each key, ring epoch ${epoch}.`;
+  const copies = [...new Set(buckets.map(({ replicas }) => replicas))].sort();
+  const replicas = copies.length > 1 ? `${copies[0]} to ${copies.at(-1)} replicas` : plural(copies[0], "replica");
+  const lede = `${figures()} Cluster \`${name}\` as ${node} sees it: ${plural(nodes.length, "node")}, ` +
+    `${replicas} of each key, ring epoch ${epoch}.`;
   const heads = ["Node", "State", "Address", "Version", "Up for", "Records, about", "On disk", "In flight", "Hints"];
-  const levels = LEVELS.filter((level) => level in bucket.available);
+  const levels = LEVELS.filter((level) => buckets.some(({ available }) => level in available));
   return [
-    masthead(`${verdict}. ${headline(unreached)}`, lede, choice("Bucket", "bucket", bucketNames(), bucket.name)),
-    html("div", { class: levels.length > 4 ? "cards wide" : "cards" },
-      levels.map((level) => health(level, bucket.available[level], partitions, unreached)),
-    ),
-    regions(live.cluster, bucket.copies),
+    masthead(headline(), lede),
+    advice(),
+    html("div", { class: levels.length > 4 ? "cards wide" : "cards" }, levels.map(health)),
+    regions(live.cluster, bucket.copies, choice("Copies of bucket", "bucket", bucketNames(), bucket.name)),
     html("section", {}, html("h2", {}, "Nodes"), table(heads, nodes.map(nodeRow), 4)),
     html("section", {}, html("h2", {}, "Load in the last minute"), load(live.history)),
   ];
 }
 
-/** A node cannot tell a dead peer from a cut link, so the console says only who cannot reach whom. */
-const cannotReach = (nodes) => `${live.cluster.node} cannot reach ${listed(nodes)}`;
-
-function headline(unreached) {
-  const troubled = live.cluster.nodes.filter((it) => troublesOf(it).length > 0).map(({ node }) => node);
-  if (unreached.length > 0) return `${cannotReach(unreached)}.`;
-  return troubled.length > 0 ? `${are(troubled)} in trouble.` : "Every node is up.";
-}
-
-function health(level, available, partitions, unreached) {
-  const isFull = available === partitions;
-  const reason = unreached.length > 0 ? `: ${cannotReach(unreached)}` : "";
-  const state = isFull ? ["kept", "available"] : available > 0 ? ["doubt", "in part"] : ["broken", "unavailable"];
+/** Like the headline, a card covers all buckets. Where they differ, it names them, the worst first. */
+function health(level) {
+  const { buckets, partitions } = live.cluster;
+  const groups = Map.groupBy(buckets.filter((it) => level in it.available), (it) => it.available[level]);
+  const counts = [...groups.keys()].sort((a, b) => a - b);
+  const [worst, best] = [counts[0], counts.at(-1)];
+  const isFull = worst === partitions;
+  const state = isFull ? ["kept", "available"] : best > 0 ? ["doubt", "in part"] : ["broken", "unavailable"];
+  const words = (available) => {
+    const where = groups.get(available).length < buckets.length ? ` in ${bucketWords(groups.get(available))}` : "";
+    if (available === partitions) return `All ${partitions} partitions${where}.`;
+    const reason = unreached().length > 0 ? `: ${cannotReach(unreached())}` : "";
+    return `${available} of ${partitions} partitions${where}${reason}.`;
+  };
   return html("div", { class: "card", id: `health-${level}` },
     html("div", { class: "spread" }, levelName(level, LEVELS.indexOf(level)), badge(...state)),
-    html("progress", { max: partitions, value: available, "aria-label": `Partitions available at ${level}` }),
-    html("p", {}, isFull ? `All ${partitions} partitions.` : `${available} of ${partitions} partitions${reason}.`),
+    html("progress", { max: partitions, value: worst, "aria-label": `Partitions available at ${level}` }),
+    counts.map((available) => html("p", {}, words(available))),
   );
-}
-
-function troublesOf({ report }) {
-  if (!report) return ["does not answer"];
-  return report.troubles.concat(report.unreached.length > 0 ? `cannot reach ${listed(report.unreached)}` : []);
 }
 
 function nodeRow(member) {
@@ -67,7 +63,7 @@ function nodeRow(member) {
     count(report.requests_in_flight), count(report.hints),
   ];
   return [
-    http && node !== live.cluster.node ? html("a", { href: `http://${http}/` }, node) : node,
+    http && node !== live.cluster.node ? html("a", { href: consoleOf(http) }, node) : node,
     [up ? badge("kept", "up") : badge("broken", cannotReach([node])), remarks],
     [address, region && html("small", {}, `region ${region}`), zone && html("small", {}, `zone ${zone}`)],
     ...(numbers ?? Array(6).fill(UNKNOWN)),

@@ -8,6 +8,9 @@ export const total = (numbers) => numbers.reduce((sum, number) => sum + number, 
 /** "n1 is", "n1 and n2 are". */
 export const are = (names) => `${listed(names)} ${names.length === 1 ? "is" : "are"}`;
 
+/** The console of the node with this HTTP address. All nodes of a cluster have TLS, or none has. */
+export const consoleOf = (address) => `${location.protocol}//${address}/`;
+
 export function size(bytes) {
   const power = Math.min(Math.floor(Math.log2(bytes || 1) / 10), 4);
   return `${threeDigits(bytes / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;

@@ -4,9 +4,11 @@ import { json } from "./http.js";
 import { bucketNames, live, nodeNames } from "./live.js";
 import { age, badge, choice, masthead, note, table, total } from "./parts.js";
 import { partitionAt, wheel } from "./ring/wheel.js";
+import * as safety from "./safety.js";
 
 export const title = "Ring";
 
+const ASKING = "Asking the nodes.";
 const MOVES_SHOWN_MAX = 8;
 const REPAIR_HEADS = ["Hints", "Records repaired", "Last in step"];
 const state = { bucket: "default", chosen: 0, ring: null, copies: [] };
@@ -26,13 +28,19 @@ export async function refresh() {
 }
 
 export function view() {
-  if (!state.ring) return masthead("Ring", "Asking the nodes.");
+  if (!state.ring) return [masthead(safety.isAllWell() ? "Ring" : safety.headline(), ASKING), safety.advice()];
   const { partitions } = state.ring;
   const moves = partitions.filter(({ aim, moving, refilling }) => aim || moving || refilling.length > 0);
   const hinted = new Set(state.copies.filter(({ hints }) => hints > 0).map(({ partition }) => partition));
   const lede = "Each key belongs to one partition. A node's track is filled where that node is a replica.";
+  const pending = pendingWork(moves, hinted);
+  // Missing nodes and copies matter more than moves and hints.
+  const words = safety.isAllWell()
+    ? [pending ?? "Every partition is in its place.", lede]
+    : [safety.headline(), `${safety.figures()} ${pending ?? ""} ${lede}`];
   return [
-    masthead(headline(moves, hinted), lede, choice("Bucket", "bucket", bucketNames(), state.bucket)),
+    masthead(...words, choice("Bucket", "bucket", bucketNames(), state.bucket)),
+    safety.advice(),
     html("div", { class: "halves" },
       wheel({ partitions, moves, hinted, chosen: state.chosen }),
       html("div", {}, details(partitions[state.chosen] ?? partitions[0]), moves.length > 0 && progress(moves), nodes()),
@@ -40,12 +48,12 @@ export function view() {
   ];
 }
 
-function headline(moves, hinted) {
+function pendingWork(moves, hinted) {
   const waiting = new Set(state.copies.filter((copy) => copy.waits_for.length > 0).map((copy) => copy.partition));
   if (moves.length > 0) return `${plural(moves.length, "partition")} must still move.`;
   if (hinted.size > 0) return `Hints wait for handoff in ${plural(hinted.size, "partition")}.`;
   if (waiting.size > 0) return `A replica is out of reach in ${plural(waiting.size, "partition")}.`;
-  return "Every partition is in its place.";
+  return null;
 }
 
 /** The cells under REPAIR_HEADS, for these copies together. */

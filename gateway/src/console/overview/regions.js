@@ -10,8 +10,9 @@ import { badge, note, onCircle, table } from "../parts.js";
  * Nothing if no node has a region.
  * @param {{ nodes: Member[], region_links: Link[] }} cluster
  * @param {Record<string, number>} copies Those of the chosen bucket.
+ * @param {Element} chooser Chooses that bucket.
  */
-export function regions({ nodes, region_links: links }, copies) {
+export function regions({ nodes, region_links: links }, copies, chooser) {
   const names = [...new Set(nodes.flatMap(({ region }) => region ?? []))].sort();
   if (names.length === 0) return null;
   const radius = Math.max(130, 36 * names.length);
@@ -23,7 +24,7 @@ export function regions({ nodes, region_links: links }, copies) {
   const place = (/** @type {string} */ name) => points[names.indexOf(name)];
   const drawn = links.filter(({ from, to }) => from < to && place(from) && place(to));
   return html("section", { id: "regions" },
-    html("h2", {}, "Regions"),
+    html("div", { class: "spread" }, html("h2", {}, "Regions"), chooser),
     html("div", { class: "halves" },
       svg("svg", { ...frame, "aria-label": "The regions and their links. The table has the numbers." },
         drawn.map((link) => wire(link, place(link.from), place(link.to), names.length === 4)),
