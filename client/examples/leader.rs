@@ -1,5 +1,7 @@
-//! Programs of which one leads at a time. Start several, while `quorate demo` runs in another terminal; then kill the
-//! one that leads, or stop it for a while with SIGSTOP: what it writes too late is refused.
+//! Leader election with a lock. Start several copies of this program while `quorate demo` runs in another terminal.
+//!
+//! Then kill the leader, or pause it for a while with SIGSTOP. Another copy takes over, and the cluster refuses the
+//! late writes of the old leader.
 
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
-//! Programs of which three work at a time. Start five, while `quorate demo` runs in another terminal. Stop one for a
-//! while with SIGSTOP: another one gets its permit, and its late result is refused.
+//! A semaphore with three permits. Start five copies of this program while `quorate demo` runs in another terminal.
+//!
+//! Pause one copy for a while with SIGSTOP. Another copy gets its permit, and the cluster refuses the late result of
+//! the paused copy.
 
 use std::num::NonZeroU16;
 use std::time::Duration;

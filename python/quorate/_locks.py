@@ -1,7 +1,8 @@
 """Locks as context managers.
 
-A lease is renewed for as long as anything refers to it, and a traceback refers to the locals of its frames. So a lease
-is never in a local: it goes from the native call straight into `_leases`, and every way out takes it from there.
+A lease is renewed for as long as anything refers to it. A traceback refers to the local variables of its frames, and
+could keep a lock held. So a lease is never in a local variable: it goes from the native call straight into `_leases`,
+and every exit from the block removes it there.
 """
 
 import asyncio

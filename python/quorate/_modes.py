@@ -1,6 +1,7 @@
-"""Blocking and asyncio from one source.
+"""The blocking client and the asyncio client share one implementation.
 
-Each operation is written once, as a coroutine. In blocking mode no `await` in it suspends, so one step runs it whole.
+Each operation is written once, as a coroutine. In blocking mode no `await` in it suspends, so a single step
+runs the coroutine to its end.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The results that hold values. Each decodes and resolves them as the client that has asked."""
+"""Results that hold values. Each decodes values and resolves siblings with the settings of the client that asked."""
 
 from dataclasses import dataclass
 from typing import Generic, Literal, NoReturn, Self, cast, final

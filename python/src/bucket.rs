@@ -1,4 +1,4 @@
-//! A bucket with its options, and the operations that begin there.
+//! The native `Bucket`: a bucket with its options, and the methods by which Python starts operations on it.
 
 use std::fmt::Display;
 use std::num::NonZeroU16;

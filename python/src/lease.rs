@@ -1,4 +1,5 @@
-//! Locks that are held. The background thread renews and releases them, whatever Python does.
+//! Leases: the locks that a Python program holds. The runtime's background thread renews and releases them, even while
+//! Python is busy.
 
 use std::convert::Infallible;
 

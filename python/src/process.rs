@@ -1,4 +1,6 @@
-//! What belongs to one process: a fork copies memory, but no thread.
+//! Fork safety: a wrapper for values that only the process that made them may use or drop.
+//!
+//! A fork copies memory but no threads, so in the child such a value's locks may be held for ever.
 
 use std::{mem, process};
 

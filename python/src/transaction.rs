@@ -1,4 +1,5 @@
-//! Transactions. The Rust client runs the tries in a task, and Python sends it the steps of each.
+//! Transactions. The Rust client's retry loop runs in a task. For each try, Python runs the user's function, and sends
+//! its reads and writes to that task.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -2,9 +2,10 @@
 //
 // - Once an attempt may have been applied, all further ones have its operation id. Until then each gets a new one.
 // - A refusal says nothing about earlier attempts, unless the key has recorded it under that id.
-// - A refusal says nothing about other copies of its attempt, unless their addressee gave it, or each copy gets it.
-// - A write tells its node a deadline. An eventual one gets a further attempt only after the deadline: a copy that
-//   began later would replace newer writes.
+// - A runtime or a proxy may send copies of an attempt. A refusal says nothing about the other copies, unless every
+//   copy gets that refusal, or it came from the one process that may run them (the addressee: see delivery.ts).
+// - A write tells its node a deadline. An eventual write is retried only after that deadline: a copy that began later
+//   would replace newer writes.
 import type { Problem } from "./api.js";
 import { type Copies, type Deliveries, isMisdirected } from "./delivery.js";
 import { NotApplied, OutcomeUnknown } from "./errors.js";

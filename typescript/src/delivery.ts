@@ -4,8 +4,9 @@
 // each copy the same answer. Any other node runs none, and answers "misdirected": the URL leads to a balancer.
 //
 // - An eventual write is safe only at its addressee. Upon "misdirected" or a broken connection, send another copy.
-// - A linearizable write is safe at any node as a retry. Upon "misdirected", go on so, and for a while begin so.
-// - Upon two addressees that a balancer has never led to: address nothing for a while.
+// - A linearizable write is safe at any node, if it is marked as a retry. Upon "misdirected", send it in that way. For
+//   a while, send further linearizable writes to that URL in that way from the start.
+// - If a balancer has failed to reach two addressees in a row, name no addressee at that URL for a while.
 import { NotApplied } from "./errors.js";
 import type { Greeting } from "./ids.js";
 import { type Answer, type Nodes, type Request, failure } from "./nodes.js";

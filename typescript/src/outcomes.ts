@@ -1,10 +1,12 @@
-// Unknown outcomes. A linearizable write that has ended as unknown is never applied after one that the same client
-// begins later on that key, and that one does not make its outcome unknowable.
+// Unknown outcomes. Suppose that a linearizable write ends as unknown, and the same client then begins another on that
+// key. The first write is never applied after the second, and the second does not erase the first one's outcome.
 //
 // - Upon an unknown outcome: note the operation under its key. Its request slot is not used again.
-// - Upon the next linearizable write to the key: settle the noted operations first. If that fails, it is not applied.
+// - Upon the next linearizable write to the key: settle the noted operations first. If that fails, the new write is not
+//   applied.
 // - Upon an outcome: remember it, because a busy key forgets it after ten seconds.
-// - Upon a retry: settle nothing. Answer with what is remembered, or else send it; its answer ends the note.
+// - Upon a retry: settle nothing. Answer with the remembered outcome. Without one, send the retry; its answer removes
+//   the note.
 //
 // To settle is to send, under the operation's id, a compare-and-set that cannot hold. The key answers with what it has
 // recorded under that id, or records the conflict, and then applies no copy of the operation.

@@ -1,4 +1,5 @@
-// Bounds the operations under way. Node's `fetch` opens a connection for each, and a node takes only so many.
+// Limits the number of operations in flight. Node's `fetch` opens a connection for each, and a Quorate node accepts
+// only a limited number of connections.
 import { NotApplied } from "./errors.js";
 import { aborted, onAbort } from "./waiting.js";
 

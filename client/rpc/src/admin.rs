@@ -1,5 +1,5 @@
-//! Faults that a node makes on request, for tests and demonstrations. Served only by a node started with
-//! `--enable-faults`.
+//! The RPC service for fault injection, which tests and demonstrations use. Only a node that was started with
+//! `--enable-faults` serves it.
 
 use std::collections::BTreeMap;
 

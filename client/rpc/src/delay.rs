@@ -1,13 +1,14 @@
-//! How long messages take to another process and back, in each direction, as far as two clocks can tell.
+//! One-way delay estimation: how long messages take to another process, and how long back, without synchronised clocks.
 //!
-//! **Promise.** The two delays of an exchange add up to its round trip, and neither is negative. A way that has become
-//! slower than it was within the last [`SPAN`] shows in its own direction, not in the other one.
+//! **Promise.** The two delays of an exchange add up to its round trip, and neither is negative. If one direction has
+//! become slower within the last [`SPAN`], the added delay shows in that direction only.
 //!
-//! **How.** A request leaves at `sent`, the other process answers with what its clock shows, the answer is here at
-//! `heard`. Between the two clocks lies an offset that nobody knows. What the far clock showed, less `sent`, is the way
-//! out plus the offset; `heard`, less what it showed, is the way back minus the offset. The offset is the same in every
-//! exchange, so the least of each is a fastest way, and the two together are a round trip without any waiting. That one
-//! is split in halves: then the offset is known, and with it both ways of every exchange.
+//! **How.** A request leaves at the local time `sent`. The other process answers with its clock reading, `shown`. The
+//! answer arrives at the local time `heard`. The two clocks differ by an unknown offset. So `shown - sent` is the
+//! outbound delay plus the offset, and `heard - shown` is the return delay minus the offset. The offset is the same in
+//! every exchange, so the minimum of each difference belongs to the fastest message in that direction. The two minima
+//! add up to a round trip without any waiting. Splitting that round trip in halves gives the offset, and with the
+//! offset both delays of every exchange.
 //!
 //! ```text
 //! here   sent ----.                    .----> heard
@@ -15,16 +16,16 @@
 //!        |<- out ->|<------ back ----->|
 //! ```
 //!
-//! **What it cannot know.** By how much the fastest way out and the fastest way back differ: no exchange of messages
-//! between two clocks tells. Delays are wrong by half that difference, the one by as much too high as the other too
-//! low. So a way that is slow from the first exchange on, or for longer than twice [`SPAN`], shows half of its delay in
-//! each direction. Clocks drift apart, which is why old exchanges are forgotten: two that drift by 1 us
-//! in a second make delays wrong by 60 us at most. And what is measured ends where the processes look at their clocks:
-//! time spent in their queues counts as time on the way.
+//! **Limits.**
+//! - No exchange of messages tells by how much the fastest outbound and the fastest return delay differ. One estimate
+//!   is too high by half that difference, and the other too low by as much. So a direction that is slow from the first
+//!   exchange on, or for longer than twice [`SPAN`], shows half of its delay in each direction.
+//! - Clocks drift apart, so old exchanges are forgotten. A drift of 1 us per second makes delays wrong by 60 us at
+//!   most.
+//! - A delay ends when a process reads its clock, so it includes the time in that process's queues.
 //!
-//! Sources: Cristian, *Probabilistic clock synchronization* (1989): the round trip bounds the offset. RFC 5905 §10: of
-//! the last exchanges the fastest tells most. Unlike there, the fastest way out and the fastest way back need not
-//! belong to one exchange.
+//! Sources: Cristian, *Probabilistic clock synchronization* (1989): the round trip bounds the offset. RFC 5905 §10: the
+//! fastest recent exchange is the most accurate. Unlike in the RFC, the two minima need not belong to one exchange.
 
 use std::time::Duration;
 

@@ -1,23 +1,24 @@
-//! The hello that begins a connection: who calls, from which cluster, and for what.
+//! Connection handshake, called the *hello*: the caller says who it is, which cluster it means, and what the connection
+//! is for.
 //!
 //! **Rules.**
 //! - *The caller* sends magic, version and a [`Hello`], then waits for the [`HelloReply`].
-//! - *The listener* reads them within a time-out. Wrong magic: close. Another cluster or membership: say which, close.
-//!   Otherwise it welcomes a client, and challenges a node.
-//! - *The version* is negotiated. The caller offers its newest. A listener that speaks it answers in it; any other
-//!   refuses in its own newest. The caller then dials again with that one, if it may speak it ([`negotiate`]).
-//! - *Between nodes* each says which run of the other it remembers, and is told what became of that run: so either can
-//!   tell whether the other comes with the data directory that it knows
-//!   ([`quorate_protocol::membership::incarnation`]).
-//! - *In a cluster with a secret* each side proves that it knows the secret, with a [`Proof`] over all that both have
-//!   said, and over the version. Nothing that a node says of itself or of the other is believed
-//!   without.
+//! - *The listener* reads them within a time-out. If the magic is wrong, it closes the connection. If the cluster or
+//!   the membership differs, it says which, and closes. Otherwise it welcomes a client, or challenges a node.
+//! - *The version* is negotiated. The caller offers its newest version. A listener that speaks that version answers in
+//!   it; any other listener refuses in its own newest version. The caller then dials again with the listener's version,
+//!   if it may speak that version ([`negotiate`]).
+//! - *Between nodes* an identity check follows. An *incarnation* is one run of a node's process. Each node names the
+//!   incarnation of the other that it remembers, and is told what became of that incarnation. So each can tell whether
+//!   the other still has the same data directory ([`quorate_protocol::membership::incarnation`]).
+//! - *In a cluster with a secret* each side proves that it knows the secret, with a [`Proof`] over the version and all
+//!   that both sides have said. Without that proof, nothing that a node says is believed.
 //!
 //! ```text
 //! node                             node
-//!   | Hello ------------------------> |   who calls whom; the run of yours that I remember
-//!   | <------------------- Challenge  |   the run of yours that I remember
-//!   | Response, Proof --------------> |   my run, and what became of that one
+//!   | Hello ------------------------> |   who calls whom; your incarnation that I remember
+//!   | <------------------- Challenge  |   your incarnation that I remember
+//!   | Response, Proof --------------> |   my incarnation, and what became of the one you remember
 //!   | <--------------- Verdict, Proof |   the same of mine; or that I do not accept you
 //! ```
 //!

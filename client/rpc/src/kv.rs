@@ -1,4 +1,5 @@
-//! What clients ask of a node.
+//! The RPC service for clients, `KeyValue`, and the types of its calls: operations on keys, topology, status and layout
+//! changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,12 +1,12 @@
 //! The network interface of nodes and clients: streams of bytes between addresses.
 //!
-//! **Promise.** Whoever speaks this crate's protocol reaches others through a [`Network`] only, so the same drivers run
-//! over TCP and over a simulated network.
+//! **Promise.** Nodes and clients connect only through a [`Network`], so the same code runs over TCP and over a
+//! simulated network.
 //!
 //! Streams are boxed. Compared with a message's encoding, and the system call that sends it, an indirect call is cheap.
 //!
-//! **Deliberately missing.** Datagrams, half-closed streams, a choice of socket options: nobody above asks for them.
-//! Metrics over HTTP are not part of the protocol and have a socket of their own.
+//! **Deliberately missing.** Datagrams, half-closed streams, a choice of socket options: no caller needs them. Metrics
+//! over HTTP are not part of the protocol and have a socket of their own.
 
 use std::fmt;
 use std::io;

@@ -1,16 +1,15 @@
 //! Peer authentication: nodes prove that they belong to the cluster by knowing the cluster's secret.
 //!
-//! **Promise.** A [`Proof`] that [`PeerKey::accepts`] was made by somebody who knows the cluster's secret, on that
-//! side, and covers every word that both sides have said on this connection: who calls whom, for what, and what they
-//! remember of each other. It is not valid on another connection or to another node, because each side draws a
-//! number that is used once.
+//! **Promise.** A [`Proof`] that [`PeerKey::accepts`] was made by a process that knows the cluster's secret, for the
+//! stated side of the connection. The proof covers the whole handshake: who calls whom, for what, and what the two
+//! remember of each other. It is not valid on another connection or to another node, because each side draws a nonce.
 //!
 //! ```text
 //! proof = keyed BLAKE3 ( side | all that was said )      key = derived from cluster and secret
 //! ```
 //!
-//! **Why.** A node remembers which data directory a peer came with, and stops serving when a peer says that its own is
-//! an old copy. Whoever could forge either would shut nodes out.
+//! **Why.** A node remembers which data directory a peer came with, and stops serving when a peer says that the node's
+//! own directory is an old copy. An attacker who could forge either statement could shut nodes out.
 //!
 //! **Deliberately missing.** Without [TLS](crate::tls), what follows the hello is neither encrypted nor authenticated:
 //! a proof keeps strangers out, not those who can change what is on the wire.

@@ -1,4 +1,4 @@
-//! Messages that become ready at about the same time leave in one write.
+//! Write batching: messages that become ready at about the same time leave in one write to the socket.
 //!
 //! A write to a socket, and the read on its far side, cost more than one of our messages. So if recent flushes carried
 //! several messages, a flush first yields once to other tasks, which may add theirs. Otherwise it does not yield, so a
@@ -8,8 +8,8 @@
 //! - *Upon a flush of two or more messages*: yield before later flushes, until [`PATIENCE`] of them in a row have
 //!   carried no second message.
 //! - *Upon a flush of [`ENOUGH`] messages*: do not yield. The far side works on them while others are served here.
-//! - *To yield*: ask to be polled again, and flush then. That is after all tasks that are ready now, unless there is
-//!   something to receive meanwhile, which the same task goes on with at once.
+//! - *To yield*: ask to be polled again, and flush in that poll. The poll comes after all tasks that are ready now. It
+//!   comes earlier if a message arrives, because the same task handles that message at once.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -1,9 +1,9 @@
-//! Sends the words of a Redis command to a node, whose gateway runs the command.
+//! Redis commands from the command line: sends a command's words to a node, whose gateway runs the command.
 //!
 //! **Rules.**
 //! - *Upon a command that only reads*: route and retry it as a read.
 //! - *Upon a command that may write*: it has no operation id, so it is not sent again once it may have been applied.
-//!   Send a request without words first, so that the command itself does not go to a node that hangs.
+//!   First send an empty request as a probe, so that the command itself does not go to a node that hangs.
 
 use std::time::Duration;
 

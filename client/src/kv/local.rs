@@ -1,4 +1,7 @@
-//! Plain puts of a gateway: a put that needs no builder, session or request slot, and returns no context.
+//! The fast path for puts of a gateway: a plain put goes straight to the node in the same process.
+//!
+//! Such a put needs no builder, session or request slot, and returns no context. Any other write takes the ordinary
+//! path.
 
 use bytes::Bytes;
 use quorate_protocol::api::validate::check_key;

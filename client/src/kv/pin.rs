@@ -1,8 +1,8 @@
-//! Pinning: a version for an absent key.
+//! Pinning: gives an absent key a token that every later write changes.
 //!
-//! A key without a Paxos register has the zero token, also after a write and a delete that were purged. Settling an
-//! unused operation id creates the register. The key is not purged while the register lasts, and no later register has
-//! the same tokens.
+//! A key without a Paxos register has the zero token. It has that token again after a write and a delete were purged,
+//! so comparing two zero tokens could miss a write. Pinning creates the register, by settling an unused operation id.
+//! The key is not purged while the register lasts, and no later register has the same tokens.
 
 use quorate_protocol::{Level, paxos};
 

@@ -2,7 +2,8 @@
 //!
 //! **Rules.**
 //! - *Upon a query*: route, retry and hedge it as a read.
-//! - *Upon an answer that is cut*: ask the same node for the rest. It has pinned the version that it read.
+//! - *Upon an answer that has only the first page*: ask the same node for the rest. That node keeps (*pins*) the
+//!   version that it has read.
 //! - *Upon dropping the pages*: release the pin. If that request is lost, the pin expires.
 
 use std::future::IntoFuture;

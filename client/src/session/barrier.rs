@@ -1,7 +1,8 @@
-//! The causal barrier of a session: it brings all that the session has seen to every reader of a local level.
+//! The causal barrier of a session. After the barrier, readers at a level such as `local_quorum` see all that the
+//! session has written or read.
 //!
-//! The barrier reads each key that is new since the last barrier, in the session, at a level whose replicas overlap
-//! with those of every reader at a local level. That read repairs before it answers.
+//! The barrier reads each key that is new in the session since the last barrier. It reads at `each_quorum` or `all`,
+//! whose replicas overlap with those of every such reader. That read repairs stale replicas before it answers.
 //!
 //! The barrier's read is satisfied by a replica that has only accepted a linearizable write, but a local read does not
 //! show a write that is only accepted. So for a key with a linearizable write, the barrier then asks the replicas as

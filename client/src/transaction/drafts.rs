@@ -1,7 +1,9 @@
-//! Collections in a transaction: the client buffers the commands on a collection, and a node runs them on trial.
+//! Collections in a transaction: the client buffers the commands on a collection until the commit. The buffered
+//! commands of a key are its *draft*.
 //!
-//! Each query or command is a linearizable read that first applies the buffered commands to a copy. So it costs what it
-//! touches, and sees the transaction's own changes. The commit checks the token of that read, and applies the commands.
+//! To answer a query or command before the commit, a node makes a linearizable read, and applies the draft to a
+//! temporary copy. So the request costs only as much as the entries that it touches, and sees the transaction's own
+//! changes. The commit checks the token of that read, and applies the commands.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,11 +1,15 @@
-//! Writes with an idempotency key: each stores a [receipt], and a repeat is answered from it. Every interface reaches
-//! this module, since the gateways are clients too.
+//! Writes with an idempotency key. Each write stores a [receipt], a hidden key that holds the write's answer. A repeat
+//! of the write is answered from the receipt.
+//!
+//! Every interface reaches this module, since the gateways are clients too.
 //!
 //! **Rules** for a write of one key:
 //! - Commit the write together with its receipt, which must be absent.
-//! - *Upon an abort*: read the receipt. If it has the same content, give its answer. If it has other content, refuse.
-//! - *Upon a refusal by the key, without a receipt*: store the refusal as the receipt, so that no late copy of the
-//!   write is applied. A write with other content, or with another condition, may replace that receipt.
+//! - *Upon an abort*: read the receipt. If it belongs to a write with the same content, give its answer. Otherwise
+//!   refuse.
+//! - *Upon a refusal, such as a failed condition, while there is no receipt*: store the refusal as the receipt, so that
+//!   no late copy of the write is applied. A write with other content, or with another condition, may replace that
+//!   receipt.
 //! - *Upon a key that remembers the write from before there were receipts*: give that answer.
 //! - A write with a context is eventual, and cannot be part of a transaction. It reads its receipt first, and stores it
 //!   afterwards, both at its own level. In between, its operation id tells a retry from a new write.

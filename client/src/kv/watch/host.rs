@@ -1,7 +1,10 @@
-//! Hosted watches: a server runs the watch, and stops polling the watch whenever the server's client stops reading.
+//! Hosted watches: a server, such as a gateway, runs a watch for one of its clients.
 //!
-//! **Promise.** A request that has begun runs to its end, because it holds node memory that other requests need. The
-//! result is counted at its real size until the watch consumes it.
+//! The server stops polling the watch whenever that client stops reading. A request of the watch that has begun must
+//! not stop with it, because the request holds node memory that other requests need.
+//!
+//! **Promise.** Such a request runs to its end, in a task of its own. Its result counts as used memory, at its real
+//! size, until the watch consumes the result.
 
 use std::fmt::Debug;
 use std::sync::Arc;
