@@ -1,13 +1,13 @@
-//! When each client's operations are due: at random, like the calls of independent users, and without waiting for
-//! earlier operations.
+//! The arrival schedule of an open-loop load: each client's operations are due at random times, like the calls of
+//! independent users, and do not wait for earlier operations.
 //!
-//! **Promise.** The times follow from the seed: as many as the rate says, anywhere in the window, so that operations
-//! meet by chance as they do in a Poisson process. Every client has its own schedule. A client that is held up catches
-//! up as fast as it can, and a client that fails fast takes no work from the others. So the success rates are those
-//! that callers would have seen.
+//! **Promise.** The times follow from the seed. The rate gives their number, and they lie anywhere in the measured
+//! window, so that operations meet by chance as they do in a Poisson process. Every client has its own schedule. A
+//! client that is held up catches up as fast as it can, and a client that fails fast takes no work from the others. So
+//! the success rates are those that callers would have seen.
 //!
-//! The runtime's timers are too coarse to begin an operation of less than a millisecond on time, so a thread says when
-//! one is due.
+//! The runtime's timers are too coarse to begin an operation of less than a millisecond on time, so a separate thread
+//! signals when an operation is due.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -12,23 +12,23 @@
 //! - *Upon start*: take ports, write a configuration per node, start all, wait until each answers, set the cluster's
 //!   latencies, wait until all see each other.
 //! - *Upon a node that finds its port taken during the first start*: stop all, take other ports, start over, a few
-//!   times at most. Somebody may take a port between the moment it is handed over and the moment the node listens.
+//!   times at most. Another process may take a port between its release here and the moment the node listens.
 //! - *Upon kill, pause, resume*: signal the process, return when the kernel has done it.
-//! - *Upon restart*: start it on its own data and with its faults, wait until it answers, wait until it and all nodes
-//!   that can reach it see each other.
-//! - *Upon being started again*: start it on its own data and with its faults, and wait for nothing.
+//! - *Upon a restart*: start the node on its own data and with its faults. Wait until it answers, and until it and all
+//!   nodes that can reach it see each other.
+//! - *Upon a start without waiting*: start the node in the same way, and return at once.
 //! - *Upon a node that joins*: give it a directory, a port and a configuration of its own, and a member that lets it
 //!   in.
-//! - *Upon a node that has left*: stop it, and forget its faults. Nobody gets its name again.
-//! - *Upon a fault*: change the [`FaultState`], tell all running nodes; those that are paused are told when they go on,
-//!   and those that are dead are started with it.
+//! - *Upon a node that has left*: stop it, and forget its faults. Its name is not used again.
+//! - *Upon a fault*: change the [`FaultState`], and tell all running nodes. A paused node is told when it resumes, and
+//!   a dead node when it is started.
 //! - *Upon the end*: a temporary directory is left alone if a process that is not ours uses a node's data in it, such
 //!   as a node that somebody has started again by hand.
 //!
 //! **Invariants**
 //! - No process outlives the cluster, and only its own processes are signalled ([`process`](self)).
-//! - Waiting is asking again until a deadline; a node that has ended by itself ends the waiting at once, with the end
-//!   of its log.
+//! - Every wait polls until a deadline. If a node has exited by itself, the wait fails at once, with the end of that
+//!   node's log.
 //!
 //! **Deliberately missing.** Nodes on other machines.
 

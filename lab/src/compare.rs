@@ -4,8 +4,8 @@
 //! history records what clients did and saw, on one clock; this module does not check the history. A fault counts only
 //! if its effect was seen.
 //!
-//! **Who takes part.** Clients live beside nodes, in turn, as applications do: in a partition a client is on the side
-//! of its node.
+//! **Who takes part.** The clients are assigned to the nodes in turn, like applications on the nodes' machines. In a
+//! network partition a client is on the side of its node.
 //!
 //! ```text
 //!   Plan -> run(): Stage (cluster, faults, evidence) --+

@@ -1,11 +1,11 @@
-//! Comparing with another store, measured by its own program on the same machine in the same minutes.
+//! Benchmark against another store, the *rival*. The rival's own program measures it, on the same machine and in the
+//! same minutes.
 //!
-//! - *Who takes part*: a command that prints one [`Row`] as a line of JSON per operation. What else it prints is passed
-//!   over.
+//! - That program is a command that prints one [`Row`] as a line of JSON per operation. Other output is ignored.
 //! - The other store is measured *between* two rounds of ours, so that a machine that gets slower or faster meanwhile
-//!   favours nobody.
-//! - Each target compares like with like: synced puts that a majority has, reads that may be stale, reads that may not,
-//!   transactions that compare the value and put.
+//!   favours neither store.
+//! - Only operations with the same promise are compared: puts that a majority has synced, reads that may be stale,
+//!   reads that may not be stale, and transactions that compare the value and put.
 
 use std::io;
 use std::os::unix::process::CommandExt;

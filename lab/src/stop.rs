@@ -1,4 +1,4 @@
-//! Being asked to stop, by Ctrl-C or by another program.
+//! Stop signals: catches SIGINT, SIGTERM and SIGHUP, so that a command can clean up before it ends.
 
 use std::io;
 

@@ -1,20 +1,20 @@
-//! Short guided runs on a real cluster, each of which shows one thing that a level gives or does not give.
+//! Stories: short guided runs on a real cluster. Each shows one guarantee that a level gives or does not give.
 //!
-//! **Promise.** A story is a schedule, not a matter of luck: which replica a client asks, which messages are lost or
-//! late and when, is all laid down. What comes out is recorded as the clients were told it ([`record`]), together with
-//! what the story says must come out ([`record::Claim`]). Whether it did is not for this crate to judge.
+//! **Promise.** A story does not depend on luck. Its schedule fixes which replica a client asks, and which messages are
+//! lost or late, and when. The run records the answers that the clients got ([`record`]), and the results that the
+//! story expects ([`record::Claim`]). The caller, not this crate, checks whether the two agree.
 //!
 //! | idea | file |
 //! |---|---|
-//! | what is left of a run | `record.rs` |
+//! | the record of a run | `record.rs` |
 //! | a run as a history, for the checker | `history.rs` |
 //! | clients with names, whose operations are written down | `actor.rs` |
-//! | the cluster, its faults, and who looks at each copy | `stage.rs` |
+//! | the cluster, its faults, and the polling of each replica | `stage.rs` |
 //! | the stories | a file each |
 //!
-//! - *Upon a schedule that the machine was too slow for*: the record shows what was; whoever judges it may play it
-//!   again.
-//! - *Upon a further run*: another key on the same cluster, which is whole when the run begins.
+//! - *Upon a schedule that the machine was too slow for*: the record shows what really happened. The caller may play
+//!   the story again.
+//! - *Upon a further run*: use another key on the same cluster. All faults are healed before the run begins.
 //!
 //! Nothing here prints.
 

@@ -1,4 +1,4 @@
-//! A history taken apart: the operations and final states of each key.
+//! Splits a history by key: the operations and the replicas' final states of each key.
 
 use crate::history::{Action, FinalState, History, KeyId, Nanos, Operation, Outcome, Seen};
 

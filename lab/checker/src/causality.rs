@@ -1,24 +1,24 @@
-//! Causality: replacement among writes is an order, and no write replaces a value that its client was not shown.
+//! Causality check: replacement among writes has no cycle, and no write replaces a value that its client was not shown.
+//!
+//! A write *covers* the values that it has replaced, which are those in its context.
 //!
 //! **Promises checked**, on keys where writes say what they covered:
-//! - *No circle*: if a write covered another, directly or through others, that one did not cover it. A circle proves
-//!   that a write was applied a second time as if it were new, and silently replaced what had replaced it.
-//! - *Nothing of the future*: an acknowledged write or delete covered nothing whose write was called after it had
-//!   returned.
-//! - *Nothing unseen*: a write made with the context of an answer covers what that answer showed, and what that had
-//!   replaced or overwritten, and nothing else. [`Detail::shown`](crate::history::Detail::shown) says what the answer
-//!   had shown.
+//! - *No cycle*: if write A covered write B, directly or through others, B did not cover A. A cycle proves that a write
+//!   was applied a second time as if it were new, and silently replaced its own successor.
+//! - *Nothing of the future*: an acknowledged write or delete covered no write that was called after its own return.
+//! - *Nothing unseen*: a write made with the context of an answer covers only the values that the answer showed, and
+//!   the values that those had replaced or overwritten. [`Detail::shown`](crate::history::Detail::shown) says what the
+//!   answer had shown.
 //!
 //! A history lists the values that all attempts of a write have covered. A retry at a strict level supersedes its
 //! earlier attempts; below version 22, only a blind one does. So a context may cover the value of a retried write
 //! without having shown it, and two retried blind writes may each cover an attempt of the other.
 //!
 //! **How.** Covers are edges between values. A cycle is a strongly connected component of two or more values (Tarjan's
-//! algorithm, with an explicit stack). For the second promise, a covered value that was not shown must have been
-//! covered by some other write or delete called before: a context contains the value only because a write that replaced
-//! it was shown. A write that may have taken effect and does not say what it covered, such as a blind write without an
-//! answer, may have covered the value: then nothing is checked. A *case* is an edge. Linear in the edges, after
-//! sorting.
+//! algorithm, with an explicit stack). For *Nothing unseen*, a covered value that was not shown must have been covered
+//! by some other write or delete called before: a context contains the value only because a write that replaced it was
+//! shown. A write that may have taken effect and does not say what it covered, such as a blind write without an answer,
+//! may have covered the value: then nothing is checked. A *case* is an edge. Linear in the edges, after sorting.
 //!
 //! Source: Tarjan, Depth-First Search and Linear Graph Algorithms (1972).
 

@@ -1,4 +1,4 @@
-//! At the end all replicas of a key hold the same record.
+//! Convergence check: at the end of a run, all replicas of a key hold the same record.
 //!
 //! **Promise checked.** After the faults have stopped and repairs are done, the replicas of a key agree on its live
 //! versions (dots and values) and on the digest of the whole record, where one was recorded.

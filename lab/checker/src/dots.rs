@@ -1,4 +1,4 @@
-//! No two versions of a key share a dot.
+//! Dot uniqueness check: no two versions of a key share a dot.
 //!
 //! **Promise checked.** A dot names one version for ever: at every replica and at every time, the dot stands for the
 //! same value (or for a tombstone), and for the same operation. A dot given twice, say after a disk was lost, makes one

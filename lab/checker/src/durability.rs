@@ -3,15 +3,15 @@
 //! **Promise checked.** Every acknowledged write, and every write that any read has shown, is at the end still held by
 //! some replica, or was replaced by a write or delete that may have covered it.
 //!
-//! **How.** The values held by any replica at the end are roots, and so is every delete that did not fail. The writes
-//! that the roots may cover, directly or through others, are excused (see [`siblings`](crate::siblings) for why an
-//! unknown write that left no trace excuses nothing). All other writes must be there. A *case* is a write that was
-//! acknowledged or shown, on a key whose end is known. Linear in the operations and in what `covers` lists, after
-//! sorting.
+//! **How.** The check starts from the values that any replica holds at the end, and from every delete that did not
+//! fail. The writes that those may have replaced (*covered*), directly or through others, are excused (see
+//! [`siblings`](crate::siblings) for why an unknown write that left no trace excuses nothing). All other writes must be
+//! there. A *case* is a write that was acknowledged or shown, on a key whose end is known. Linear in the operations and
+//! in what `covers` lists, after sorting.
 //!
-//! **The end** is what the final states say. If the history has any final states, a key without one is held by nobody.
-//! Without any, the reads called at or after `quiet` (and after every acknowledged change of their key) stand in: give
-//! a time when all faults were healed and repairs done.
+//! **The end** is given by the replicas' final states. If the history has any final states, no replica holds a key that
+//! has none. If the history has no final states, reads take their place: those called at or after `quiet`, and after
+//! every acknowledged change of their key. `quiet` is a time when all faults were healed and all repairs done.
 //!
 //! **Not here.** `siblings` and `convergence` check that *every* replica holds a write. The caller names the exempt
 //! writes.

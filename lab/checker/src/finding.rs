@@ -1,4 +1,4 @@
-//! The common shape of what the checkers find: evidence as data, and in words.
+//! The result type that all checkers share: each violation with its evidence, as data and in words.
 //!
 //! A checker answers with a [`Judgement`]: the violations that it found and the number of cases that it checked. A run
 //! that checked nothing proves nothing, so look at both numbers.

@@ -1,16 +1,19 @@
-//! The lineage of one key: which writes may have replaced which. The checkers share this knowledge.
+//! The lineage of one key: which writes may have replaced which. Several checkers use it.
 //!
-//! **Promise.** [`Lineage::excused`] says yes whenever a correct store could have given a read's result without a
-//! certain write in the result. So "no" is proof that something newer was missed, and no checker built on `excused`
-//! raises a false alarm.
+//! A write *covers* the values that it has replaced, which are those in its context. A read that lacks a write is
+//! *excused* if a later write or delete may have replaced that write.
+//!
+//! **Promise.** [`Lineage::excused`] returns true whenever a correct store could have answered the read without the
+//! given write. So false proves that the read missed something newer, and no checker built on `excused` raises a false
+//! alarm.
 //!
 //! **Models.** How much can be proved depends on what the history says:
 //!
 //! - [`Model::Listed`]: every write and delete says what it covered. Then the causal order is known. A result may lack
 //!   `v` only if `v` is covered, directly or through others, by a value in the result or by a delete called before the
-//!   read ended. (Why: what hides a version is the context of a later one. That later one is itself live, deleted, or
-//!   hidden by a third.) A result with the value of a blind put may also lack every blind put that has not covered
-//!   that value, and what such a put covered: clocks choose among blind puts.
+//!   read ended. (Only the context of a later version hides a version. The later version is itself live, deleted, or
+//!   hidden by a third.) A result with the value of a blind put may also lack every blind put that has not covered that
+//!   value, and what such a put covered: clocks choose among blind puts.
 //! - [`Model::Open`]: siblings occur, but some write does not say what it covered. It may have covered everything that
 //!   was called before it returned. So a result may lack `v` unless every value in it, and every delete called before
 //!   the read ended, returned before `v` was called.
@@ -18,9 +21,9 @@
 //!   delete explains only an absent result.
 //!
 //! **Invariants.**
-//! - Writes that failed take no part. An unknown write takes part only if its value shows up anywhere (a read, a final
-//!   state, a `covers`, an `expect`): one that hid something would be visible itself or be covered by something that
-//!   is.
+//! - Writes that failed take no part. A write of unknown outcome takes part only if its value shows up anywhere (a
+//!   read, a final state, a `covers`, an `expect`). If the write had hidden a value, the write would be visible itself,
+//!   or be covered by a visible write.
 //! - A value written by several operations proves nothing: a result that contains it excuses everything.
 //! - Questions that take more than `WALK_MAX` steps are answered "excused".
 //!

@@ -6,10 +6,10 @@
 //!
 //! - *Measured* are the operations that were due in the window: not the loading of the keys, nor the last reads. The
 //!   checkers see them all, for a read may show what was loaded.
-//! - *The verdict* is on the level's own promise, and the same as that of `quorate check` on the same history. How far
-//!   the level is from linearizable is measured beside it and decides nothing.
-//! - *A run that did not do what it was to* (a fault that never took effect, too few operations acknowledged) is
-//!   invalid, and says why.
+//! - *The verdict* is on the level's own promise, and the same as that of `quorate check` on the same history. The
+//!   distance from linearizability is measured too, but does not affect the verdict.
+//! - *A run that did not go as planned* (a fault that never took effect, too few operations acknowledged) is invalid,
+//!   and says why.
 //!
 //! **Not here**: how to run anything, and how to draw the results.
 

@@ -1,12 +1,12 @@
 //! Exactly once: an acknowledged operation has taken effect one time, and a failed operation not at all.
 //!
-//! Three questions, each about a workload that makes the answer easy:
+//! There are three checks. Each needs a workload in which a lost or repeated operation is easy to see:
 //!
 //! - [`counter`], [`counters`]: a key that is only incremented, each increment recorded as the cas it amounts to. It
 //!   must end at a value between what was acknowledged and that plus what is unknown.
 //! - [`set`]: elements added once each, by whatever means the workload chose. Each acknowledged one must be there
 //!   exactly once.
-//! - [`twins`]: no final state holds one value, so one operation, as two live versions. (A retried eventual write may
+//! - [`twins`]: no final state holds the value of one operation as two live versions. (A retried eventual write may
 //!   legally come back as a sibling of itself: the caller says which writes must not.)
 //!
 //! All are O(n log n).

@@ -1,4 +1,4 @@
-//! Where reads and writes must meet: X + Y > N, and reads that never go back.
+//! Quorum overlap check: reads see acknowledged writes if X + Y > N, and monotonic reads never go back.
 //!
 //! **Promise checked.** A read that asks Y replicas, begun after a write was acknowledged by X of the N, shows that
 //! write, or a write that replaced it, or both as siblings, whenever X + Y > N. And among levels that promise monotonic
@@ -6,19 +6,24 @@
 //! replaced it. Such a read also shows every linearizable write that was acknowledged before the read, and no value
 //! that one of those writes has replaced.
 //!
-//! **Rules.** Upon the end of a write acknowledged by X: later reads that meet X *owe* it. Upon the end of a monotonic
-//! read: later monotonic reads owe every value that it showed. What a write covered (directly or through others) is
-//! *replaced* for whoever owes that write: a debt on the newer one includes the older. For each read:
-//! - *Missed* (or *WentBack*, if only a read owed it): a value owed and not replaced is not in the result, and is not
-//!   excused, that is: no value in the result and no delete called before the read ended may cover it (`lineage`).
+//! **Terms.** A read *owes* a write if the read must show that write or a successor. A write *covers* the values in its
+//! context. For a read that owes a write, the values that the write covered, directly or through others, are
+//! *replaced*: owing the newer write includes the older ones.
+//!
+//! **Rules.** Once X replicas have acknowledged a write, later reads that overlap with any X replicas owe the write.
+//! Once a monotonic read has returned, later monotonic reads owe every value that it showed. A read can have two
+//! violations:
+//! - *Missed*: the result lacks a value that is owed and not replaced. No value in the result, and no delete called
+//!   before the read ended, can have covered that value (`lineage`). The violation is *WentBack* if the value is owed
+//!   only because an earlier read showed it.
 //! - *ShowsReplaced* (or *WentBack*): the result has a value that was replaced.
 //!
-//! Why: one of the replicas asked has the write in its context. Merged results show every version of that context that
-//! is not covered, and no version that is covered.
+//! The promise holds because one of the replicas asked has the write in its context. Merged results show every version
+//! of that context that is not covered, and no version that is covered.
 //!
 //! At most one violation of each kind is reported per read, for the newest write. A *case* is a read that could owe
-//! something. Every debt has one bit for each least number of copies, so that weak and strong levels can be mixed on
-//! one key.
+//! something. Each write has a bit for each number of copies, which says whether reads that overlap with that many
+//! copies owe the write. So weak and strong levels can be mixed on one key.
 //!
 //! **Complexity.** O(n log n), plus for each read the unreplaced writes (few, where siblings get merged) and the writes
 //! in flight.

@@ -1,6 +1,7 @@
 //! The promises of each level beyond linearizability, and the checks of those promises.
 //!
-//! The checks, and where each applies:
+//! The checks, each with the histories or operations to which it applies, and what it demands. A read *meets* a write
+//! if the read must show that write or a successor.
 //!
 //! - `dots`: operations say which versions they became, or there are final states. No dot names two versions.
 //! - `overlap`: a read and a write are at levels whose counts add up to more than N; reads at `quorum` and `all` never
@@ -9,26 +10,28 @@
 //! - `bound`: reads at `within:T` meet the strict and linearizable writes that were acknowledged more than T before.
 //! - `causal-order`: reads at strict levels. Each has seen the writes of its key that happened before it.
 //! - `sessions`: reads at a level with `+session`: read-your-writes, monotonic reads.
-//! - `siblings`: any level below `linearizable`, or final states. Nothing is invented, lost or back again.
-//! - `causality`: writes below `linearizable` say what they covered. None replaced what had replaced it, nor what its
-//!   client was not shown.
+//! - `siblings`: any level below `linearizable`, or final states. No value is invented, lost or resurrected.
+//! - `causality`: writes below `linearizable` say what they covered. No write replaced its own successor, or a value
+//!   that its client was not shown.
 //! - `durability`, `convergence`: the history has final states of replicas, or reads after `quiet`.
-//! - `twins`: there are final states, and the header says which writes were `repeated`. No other is there twice.
-//! - `replacement`: reads at strict levels. None shows what was acknowledged before a blind write that has returned.
+//! - `twins`: there are final states, and the header says which writes were `repeated`. No other write is stored twice.
+//! - `replacement`: reads at strict levels. Once a blind write has returned, no read shows a value that was
+//!   acknowledged before that write.
 //! - `session-order`: blind writes at a level with `+session`. Each replaces what its session had seen.
 //! - `counters`: keys changed by linearizable cas from number to number alone. None counts an increment twice, or not
 //!   at all.
-//! - `tokens`: linearizable operations say tokens. They only grow.
+//! - `tokens`: linearizable operations report tokens. The tokens only grow.
 //!
 //! **Rules**
 //!
-//! - *Upon a level that is not ours*: it promises nothing here.
+//! - *Upon a level that Quorate does not have*: the level promises nothing here.
 //! - *Upon `linearizable`*: its reads meet what `quorum` and `all` acknowledged. Reads at `quorum` and `all` meet its
 //!   writes, unless the cluster was of version 18. Other reads may lag: replicas learn afterwards what was chosen.
-//! - *Upon `rXwY` without knowing N*: neither does that. `one`, `quorum` and `all` promise the same for every N from 3
-//!   on.
+//! - *Upon `rXwY` without knowing N*: the level promises nothing either. `one`, `quorum` and `all` promise the same for
+//!   every N from 3 on.
 //! - *Upon `any`*: a hint counts as a copy, and answers no read.
-//! - *Upon a write below `quorum` to an `unsynced` key*: it was acknowledged from memory, so it speaks of no copy.
+//! - *Upon a write below `quorum` to an `unsynced` key*: the write was acknowledged from memory, so it promises no
+//!   copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,22 +1,22 @@
 //! Linearizability of read, write, delete and cas on one key: exact, in O(n log n), when values are unique.
 //!
-//! **Promise.** Where every value is written once and every absence can be attributed, the answer is exact, in both
-//! directions. Otherwise [`Exact::Search`] says so and nothing is guessed: a violation is reported only if it holds
-//! however the open question is answered, and a pass only with an explanation in hand.
+//! **Promise.** The answer is exact if every value is written once, and every absence can be *attributed*: traced to
+//! the initial state or to one delete. Otherwise a violation is reported only if it holds under every attribution, and
+//! a pass only if some order explains all results. In the remaining cases the answer is [`Exact::Search`].
 //!
-//! **How.** A value names its write, so every read and every cas says what it follows. All operations of a value form a
-//! *cluster*, all clusters linked by cas form a *chain*, and in every order that explains the answers a chain stands in
-//! one piece.
+//! **How.** A unique value identifies its write, so every read and every cas says which write it follows. All
+//! operations of a value form a *cluster*, all clusters linked by cas form a *chain*, and in every order that explains
+//! the answers, the operations of a chain are contiguous.
 //!
-//! 1. Unknown outcomes end at infinity. An unknown write, delete or cas takes part only if what it put is needed by an
-//!    operation that did answer, directly or through the expectations of other cas ([`facts`]).
-//! 2. An absence is the beginning's or a delete's ([`absence`]). Every delete is a cluster of its own, the beginning is
-//!    one that ended before everything.
-//! 3. Two cas from one cluster, or a ring of cas, cannot be. Within a chain no operation may begin after one of a later
-//!    cluster has ended.
+//! 1. Operations of unknown outcome end at infinity. Such a write, delete or cas takes part only if an answered
+//!    operation needs its value, directly or through the expectations of other cas ([`facts`]).
+//! 2. Each absence is attributed to the initial state or to a delete ([`absence`]). Every delete is a cluster of its
+//!    own. The initial state is a cluster that ended before all operations.
+//! 3. Two cas from one cluster are a violation, and so is a cycle of cas. Within a chain no operation may begin after
+//!    one of a later cluster has ended.
 //! 4. Of a chain, let `f` be the least end and `s` the greatest call. Chain `A` has to precede chain `B` if and only if
-//!    `f(A) < s(B)`. If no two chains have to precede each other, there is an order of them all: a longer ring of such
-//!    constraints contains a ring of two ([`zones`]).
+//!    `f(A) < s(B)`. If no two chains have to precede each other, there is an order of them all: a longer cycle of such
+//!    constraints contains a cycle of two ([`zones`]).
 //!
 //! ```text
 //!  f < s: forward zone                 s <= f: backward zone

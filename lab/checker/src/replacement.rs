@@ -3,18 +3,19 @@
 //!
 //! Only values and times are judged, never dots or `covers`. So the check does not depend on how a store works.
 //!
-//! **Classes.** The promise holds among `quorum`, `each_quorum`, `all` and `linearizable`. For each region the promise
-//! also holds among that region's `local_quorum`, `each_quorum` and `all`.
+//! **Classes.** A *class* is a set of levels among which the promise holds. One class has `quorum`, `each_quorum`,
+//! `all` and `linearizable`. Each region has another: that region's `local_quorum`, `each_quorum` and `all`.
 //!
-//! **Rules**, within a class:
-//! - *Upon the return of a blind or linearizable write*: the initial absence is *dead*, and so is every write that was
+//! **Rules**, within a class. A write is *dead* once no read may show it any more.
+//! - *Upon the return of a blind or linearizable write*: the initial absence is dead, and so is every write that was
 //!   acknowledged before its call. A delete is a write of absence.
-//! - *Upon the return of a write with a context*: only those of them are dead that it was `shown`.
+//! - *Upon the return of a write with a context*: an earlier write is dead only if the context's answer had `shown` it.
 //! - *Upon a read, or the condition of a cas*: each value, or the absence, needs a write that was not dead at the call.
 //!
-//! **Exempt** writes never die and replace nothing: those outside the class, with an unknown outcome, vanished, or
-//! called before the cluster had version 20. So are, below version 22, those retried with a context and the
-//! `forgotten_retries`. From 22 on, the latter replace nothing but do die.
+//! **Exempt** writes never die and replace nothing. A write is exempt if it is outside the class, has an unknown
+//! outcome, vanished with a lost disk, or was called before the cluster had version 20. Below version 22, so are writes
+//! that were retried with a context, and the `forgotten_retries`: retries whose earlier attempts the replicas may have
+//! forgotten. From version 22 on, the `forgotten_retries` replace nothing but do die.
 //!
 //! A *case* is a read or cas that was called when something was dead. O(n log n) for each class.
 //!

@@ -3,9 +3,10 @@
 //! **Promise.** Says [`Answer::Linearizable`] only with an order in hand, [`Answer::Violation`] only when no order
 //! exists, and [`Answer::Undecided`] when the caller's [`Budget`] ended first. The last is never a pass.
 //!
-//! **How.** Depth first: of the operations that nothing unplaced has to precede, one is placed, the specification says
-//! what state it leaves, and so on until all are placed; where none fits, back up. A configuration (which operations
-//! are placed, which state they left) is visited once: how it was reached does not matter for what can follow.
+//! **How.** A *task* is an operation with the times of its call and its end. The search builds an order depth first. It
+//! picks a task that no unplaced task has to precede, and *places* it next in the order. The specification gives the
+//! resulting state. If no task fits, the search backtracks. A *configuration* is the set of placed tasks with the
+//! resulting state. Each configuration is visited once, because the way to it does not matter for what can follow.
 //!
 //! ```text
 //!           lo                      the first that is not placed, in order of calls
@@ -17,12 +18,12 @@
 //! optional tasks that are placed, and the state. Time and memory grow with the length of the history and exponentially
 //! with the number of operations that are in flight at once.
 //!
-//! Some rules keep it from trying what cannot succeed, or what was tried already:
-//! - An observation (an operation that leaves the state as it is) is placed at once wherever it fits: whatever can
-//!   follow without it can follow with it.
-//! - What would leave a required task without the state that it needs is not placed ([`stranded`]).
-//! - An optional task is not placed where it changes nothing, nor before an equal one that was called earlier: that one
-//!   would do as well, and the later one may still come.
+//! Some rules keep the search from trying what cannot succeed, or what was tried already:
+//! - An observation (an operation that leaves the state as it is) is placed at once wherever it fits. Placing it rules
+//!   out no later step.
+//! - A task is not placed if that would leave a required task without the state that it needs ([`stranded`]).
+//! - An optional task is not placed where it changes nothing, nor before an equal task that was called earlier. The
+//!   earlier task would do as well, and the later one can still be placed afterwards.
 //!
 //! **Order.** `a` has to precede `b` if `a` ended before `b` was called. Touching is concurrent. Between two tasks that
 //! are both [`Task::unordered`] nothing is required. An *optional* task (no end) may be placed anywhere after its call,

@@ -3,13 +3,14 @@
 //! **Promises checked**, for each process and key (Terry et al. 1994):
 //! - *Read your writes*: a read after the process's own acknowledged write shows it, or what replaced it.
 //! - *Monotonic reads*: a read after another shows all that the other showed, or what replaced it.
-//! - *Monotonic writes*: who shows a process's write also shows, or has had replaced, the write that it made before.
-//! - *Writes follow reads*: who shows a process's write also shows, or has had replaced, what that process had read
-//!   before.
+//! - *Monotonic writes*: a read that shows a process's write also shows that process's previous write, or a write that
+//!   replaced it.
+//! - *Writes follow reads*: a read that shows a process's write also shows the values that the process had read before,
+//!   or writes that replaced them.
 //!
-//! **Evidence.** Only proof counts; in doubt there is no violation.
-//! - *Hidden*: a value that must be there is not, and nothing in the result, and no delete called before the read
-//!   ended, may have covered it. Where writes say what they covered this follows the causal order; otherwise the
+//! **Evidence.** A violation is reported only if it is proved. A write *covers* the values that it has replaced.
+//! - *Hidden*: the result lacks a value that it must have, and nothing in the result, and no delete called before the
+//!   read ended, may have covered it. Where writes say what they covered this follows the causal order; otherwise the
 //!   real-time order: all that the read shows had returned before the hidden write was called.
 //! - *Back*: a value is there although a write or delete that must be in effect covered it.
 //!

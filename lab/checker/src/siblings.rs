@@ -1,20 +1,22 @@
-//! Nothing missing, nothing back from the dead, nothing invented.
+//! Sibling check: no value is lost, resurrected or invented.
+//!
+//! A write *covers* the values that it has replaced, which are those in its context.
 //!
 //! **Promise checked.** A put made with the context of a read overwrites exactly what that read returned. So, after
 //! heal and quiescence, every replica holds exactly the maximal elements: each acknowledged write that no other
 //! replaced, and no write that was replaced. And at any time a read shows only values that were written, by operations
 //! that did not definitely fail.
 //!
-//! **Who takes part.** *Views*: each replica's final state, and each read called at or after `quiet` (a time when all
-//! faults were healed and repairs done), if every acknowledged change of its key had returned by then. Views with the
-//! same live values are judged once.
+//! **Views.** The check looks at *views* of a key's end state. Each replica's final state is a view. So is each read
+//! called at or after `quiet` (a time when all faults were healed and repairs done), if every acknowledged change of
+//! its key had returned by then. Views with the same live values are judged once.
 //!
 //! **Rules.** For each view:
 //! - *Lost*: an acknowledged value is not live, and cannot be reached over covers from the live values, from a delete
-//!   that did not fail or from a write that may have vanished. Why that proves it: a replica drops a version only
-//!   because the context of a later one covers it. The later one is itself live there, a delete, or dropped in the same
-//!   way; so the covers lead from something live, or from a delete, down to everything that was rightly dropped. In
-//!   particular an unknown write that left no trace replaced nothing.
+//!   that did not fail or from a write that may have vanished. This is a proof, because a replica drops a version only
+//!   if the context of a later version covers it. The later version is itself live there, is a delete, or was dropped
+//!   in the same way. So the covers lead from a live value, or from a delete, to every version that was rightly
+//!   dropped. In particular an unknown write that left no trace replaced nothing.
 //! - *Resurrected*: a value is live although a write that certainly took effect covered it, directly or through others.
 //!   Certain are acknowledged writes and deletes, and whatever a read or the view itself shows.
 //!

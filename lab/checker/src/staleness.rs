@@ -1,4 +1,4 @@
-//! How far behind a read was.
+//! Staleness measurement: how far each read was behind, in writes and in time.
 //!
 //! **Measure.** For every read: `k`, the number of acknowledged writes that had returned before the read was called and
 //! are newer than the read's result, and `t`, the time from the first return of those writes to the read's call. Fresh

@@ -1,4 +1,4 @@
-//! A few operations drawn over time.
+//! Draws a few operations on a time axis, as text.
 //!
 //! One row per operation, in order of calls. Only the order of ends and beginnings is to scale, not the distance:
 //!

@@ -1,12 +1,12 @@
 //! Checks that tokens only ever grow, which makes them usable as fencing tokens.
 //!
 //! **Promise checked.** A token ([`Detail::token`](crate::history::Detail::token)) is the version of a key that a
-//! linearizable operation made or met. A third party that refuses everything below the greatest token it has seen must
-//! never refuse who is right:
+//! linearizable operation made or met. An external resource may refuse every token below the greatest that it has seen.
+//! It must then never refuse the latest writer, so:
 //! - *Never back*: of two operations, one of which had returned before the other was called, the later has no lesser
 //!   token.
-//! - *A change has its own*: no two changes share a token, and a change has a greater one than every change that had
-//!   returned before it was called.
+//! - *Unique*: no two changes share a token, and a change has a greater token than every change that had returned
+//!   before it was called.
 //!
 //! **Who takes part.** The operations that promise linearizability, took effect, and report a token. A failed cas takes
 //! part if it reports what it found. A *case* is such an operation. Changes are writes, deletes and cas.
@@ -16,7 +16,7 @@
 //! then: O(n log n).
 //!
 //! - *Upon a token of another form*: it cannot be compared; its operation is no case.
-//! - *Upon touching ends and calls*: concurrent, as everywhere.
+//! - *Upon a call at the same instant as another operation's end*: the two are concurrent, as in every checker.
 //!
 //! **Missing.** Whether one token always stands for one state.
 

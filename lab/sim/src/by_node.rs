@@ -1,4 +1,5 @@
-//! A map for the few nodes of a run. Each message looks into several, and a tree would have to be searched.
+//! A map from node ids to values, stored as a vector. Each simulated message looks into several such maps, and an index
+//! is faster than the search of a tree.
 
 use std::ops::Index;
 

@@ -1,7 +1,8 @@
-//! Many runs, added up.
+//! Campaigns: the summed statistics of many simulated runs.
 //!
-//! **Promise.** A campaign says what it tried: operations by outcome, faults by kind, branches taken. A branch that was
-//! never taken, or a kind of fault that never took effect, was not tested, whatever the verdict.
+//! **Promise.** A campaign reports its coverage: operations by outcome, faults by kind, and the marked branches of the
+//! code that were taken. A branch that was never taken, or a kind of fault that never took effect, was not tested,
+//! whatever the verdict.
 
 use std::collections::BTreeMap;
 

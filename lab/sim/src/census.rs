@@ -1,4 +1,5 @@
-//! The census of every key's Paxos register, which only the simulator sees: who proposed, promised and accepted what.
+//! The Paxos invariant checker. It keeps a *census* of every key's register: which node proposed, promised and accepted
+//! what. Only the simulator sees the census.
 //!
 //! **Promise.** The invariants of Paxos are checked directly, at every step of every node, and not only through the
 //! answers that clients get. Nothing here is known to any node.
@@ -6,10 +7,11 @@
 //! - One state per ballot. Checked for every proposal that is sent, whoever sends it.
 //! - A replica's promised and accepted ballots only grow, and the promised one is never lower. Checked at every change
 //!   of its record, and when it starts again.
-//! - Chosen states are one chain: versions, contexts and operations only grow. Checked when a majority has durably
+//! - Chosen states form one sequence: versions, contexts and operations only grow. Checked when a majority has durably
 //!   accepted a state.
 //! - An operation makes one version. Checked then too, with the rounds that made the chosen state.
-//! - The eventual view shows versions of chosen states only. Checked when a version of a chain appears in it.
+//! - Eventual reads see versions of chosen states only. Checked when a version from Paxos appears in the part of a
+//!   record that those reads use.
 //!
 //! **Terms.** A *vote* is a durable acceptance. A state is *chosen* when a majority of the key's replicas have voted
 //! for its ballot.

@@ -1,4 +1,4 @@
-//! A simulated client: its workload, and the driver of the attempts machine.
+//! A simulated client: it draws operations from its workload, and sends them with the retry logic of the real client.
 //!
 //! A client does one operation at a time. Every value that a client writes is unique: the client's name and a count, or
 //! a set or counter that differs from every other by what this client added last.

@@ -1,4 +1,5 @@
-//! The clock of a machine that nobody sets, against that of the run.
+//! Simulated clocks: a machine's monotonic clock, which drifts against the run's virtual time, and its wall clock,
+//! which may be skewed.
 
 use quorate_protocol::Tick;
 

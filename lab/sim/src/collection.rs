@@ -1,9 +1,9 @@
-//! Values that are sets or counters: what clients merge when they find siblings.
+//! Sets and counters that simulated clients encode in plain values, and merge themselves when a read finds siblings.
 //!
 //! **Shape.** `s:c1.3,c2.4` is a set of elements, each of which only one client adds, once. `n:c1=3,c2=4@c1.17` is a
-//! counter in parts: a client only ever raises its own part, and the merge of two takes the higher of each. What stands
-//! behind the `@` names the write, so that nobody writes a counter's value again either: after an unknown outcome a
-//! client raises its part to the same number once more.
+//! counter in parts: a client only ever raises its own part, and the merge of two takes the higher of each. The text
+//! after the `@` names the write, which keeps every written value unique. A value could repeat otherwise, because after
+//! an unknown outcome a client raises its part to the same number again.
 //!
 //! Source: Shapiro, Preguiça, Baquero, Zawirski, *A Comprehensive Study of CRDTs* (2011), G-Set and G-Counter.
 

@@ -1,4 +1,5 @@
-//! Runs `quorate-node` under virtual time, network and disk: what `quorate-server` is to a real node.
+//! The driver of a simulated node: runs `quorate-node` on virtual time, network and disk, as `quorate-server` runs it
+//! on real ones.
 //!
 //! **Promise.** The driver implements what the node asks of its surroundings, and reports what happens to the run's
 //! checker.

@@ -1,7 +1,7 @@
 //! Faults: their kinds, and the schedule of the faults that come and go.
 //!
-//! A seed draws a random *subset* of kinds (swarm testing, Groce et al. 2012): a run with everything at once mostly
-//! shows that nothing works, and hides what needs one fault to be absent.
+//! A seed draws a random *subset* of kinds (swarm testing, Groce et al. 2012): in a run with all faults at once few
+//! operations succeed, and bugs stay hidden that show only without one of the faults.
 //!
 //! Faults come and go in *episodes*. The end of an episode ends only the faults that began in it: if several episodes
 //! keep a process down, the process stays down until the last episode ends. So leaving out one kind of fault leaves the

@@ -1,10 +1,11 @@
-//! Which messages arrive, when, and how often.
+//! The simulated network: decides which messages arrive, when, and how often.
 //!
 //! Every message has its own delay, so messages overtake each other whenever delays differ. Calls of clients, and calls
 //! that nodes forward, arrive once or not at all, as over a connection; messages between replicas may also arrive
 //! twice.
 //!
-//! Every link draws from a stream of its own: removing a client or a node does not affect messages between the others.
+//! Every link draws from a random stream of its own: removing a client or a node does not affect messages between the
+//! others.
 //!
 //! A message that is too long for a frame does not arrive, however often it is sent.
 //!

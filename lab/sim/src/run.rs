@@ -1,4 +1,5 @@
-//! One run: chaos, heal, liveness, durability scan and convergence, judgement.
+//! One simulated run, phase by phase: clients work under faults, the faults are healed, and then liveness, durability,
+//! convergence and the history are checked.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;

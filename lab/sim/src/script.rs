@@ -1,41 +1,45 @@
-//! Stories told step by step: a small cluster that does what a script says, and nothing else.
+//! Scripted runs: a small simulated cluster does what a script says, step by step, and nothing else.
 //!
-//! **Promise.** Nothing is left to chance: a message takes a millisecond, a sync two, nobody draws anything. The same
-//! script gives the same trace, and goes on doing so while options of random runs change.
+//! **Promise.** Nothing is random: a message takes one millisecond, and a sync of the disk takes two. The same script
+//! gives the same trace, even after the options of random runs have changed.
+//!
+//! **Commands.** Where an item lists several commands, semicolons separate their meanings, in the same order.
 //!
 //! - `cluster nodes=3 replicas=3`: comes first; `session=c1` lets a client keep a session, `bug=NAME` plants a defect,
-//!   `bucket=mixed` or `bucket=lin_only` takes linearizable operations, `state-bytes=900` makes its state no larger,
-//!   `movable` lets keys get other homes, `fallback-keys=1` lets a fallback go on with its run of dots,
-//!   `offers` lets writes and proposers make offers. With `version=21` the upgrade to 22 is not finalised, so a strict
-//!   write with a context has one round and no announcement.
-//! - `put c1 k1 v1 level=quorum via=n1,n2`: lets a client write, at these coordinators first to last, and waits for its
-//!   end.
+//!   `bucket=mixed` or `bucket=lin_only` takes linearizable operations, `state-bytes=900` limits the size of a key's
+//!   state, `movable` lets keys move to other replicas, `fallback-keys=1` lets a fallback node remember its dots of one
+//!   key, `offers` lets writes and proposers make offers. With `version=21` the upgrade to 22 is not finalised, so a
+//!   strict write with a context has one round and no announcement.
+//! - `put c1 k1 v1 level=quorum via=n1,n2`: lets a client write, and waits for the write to end. The client tries these
+//!   coordinators in order.
 //! - `put .. ttl=500ms`: the same; the value expires after that time.
 //! - `delete c1 k1 ..`, `get c1 k1 ..`: the same for the other operations.
 //! - `begin put ..`, `finish c1`: begins without waiting; waits for the end of what was begun.
 //! - `run 500ms`, `settle`: lets time pass; lets everything end that is under way.
-//! - `compare n1`, `compare n1 n2`: from now on, it compares what it holds with the others, and removes records of
-//!   deleted keys; it does the first once, and with this one alone.
-//! - `move k1 to n1 n2 n4 via=n1`, `abort k1 via=n1`: asks a node to have the key live elsewhere; to give that up. The
-//!   nodes end a move by themselves. `register`, by which they agree on it, can stand for the key.
+//! - `compare n1`, `compare n1 n2`: from now on n1 runs anti-entropy sync with the others, and purges deleted keys; n1
+//!   syncs once, with n2 only.
+//! - `move k1 to n1 n2 n4 via=n1`, `abort k1 via=n1`: asks a node to move the key to these replicas; to abort the move.
+//!   The nodes finish a move by themselves. `register` in place of the key names the Paxos register of the layout.
 //! - `move .. copies=eu=2,ap=1`: the same by region; the first nodes are in the region with the most copies.
 //! - `refill k1 n3 via=n1`: tells a node that a home replica has lost what it held, so that all agree on it.
 //! - `remove n4 via=n1`: asks a node to have a member leave. That one is stopped for good once it is forgotten.
-//! - `hold n1 -> n2`, `deliver n1 -> n2`: keeps what is sent from one to the other; sends it on.
-//! - `cut n1 -> n2`, `partition n1 | n2 n3`, `heal`: loses what is sent between them; ends all of that.
+//! - `hold n1 -> n2`, `deliver n1 -> n2`: holds back the messages from n1 to n2; delivers them.
+//! - `cut n1 -> n2`, `partition n1 | n2 n3`, `heal`: drops the messages from n1 to n2; drops those between the groups;
+//!   ends all of that.
 //! - `crash n1`, `crash n1 on-write`, `crash n1 on-proposal`, `stop n1`, `restart n1`: kills a process, now, right
 //!   after its next write, or when it is about to send a state to be accepted; stops it; starts it.
-//! - `restart-untrusted n1`: starts it, and does not spare it the identity check.
+//! - `restart-untrusted n1`: starts the node with the full identity check.
 //! - `pause n1`, `resume n1`: lets a process stand still, and go on.
-//! - `fill n1`, `free n1`, `lose-disk n1`: its disk has no room; has room again, which it notices at its next
-//!   heartbeat; is replaced by an empty one.
-//! - `copy-disk n1`, `restore-disk n1`, `roll-back n1`: copies its disk; puts that back by files; or by blocks.
-//! - `fall-behind n1`, `catch-up n1`: it acts under the ring epoch before the current one; under the current one.
+//! - `fill n1`, `free n1`, `lose-disk n1`: fills the node's disk; frees the disk, which the node notices at its next
+//!   heartbeat; replaces the disk with an empty one.
+//! - `copy-disk n1`, `restore-disk n1`, `roll-back n1`: copies the node's disk; restores the copy file by file;
+//!   restores it block by block.
+//! - `fall-behind n1`, `catch-up n1`: the node acts under the previous ring epoch; under the current one.
 //! - `show k1`: what every home replica holds durably, and every former one that may still be needed; the hints kept.
 //! - `judge`, `judge at-rest`: what the checkers say of the history so far; with `at-rest`, also of what replicas hold.
 //! - `cas c1 k1 absent v1 via=n1`, `cas c1 k1 v1 v2 ..`, `cas c1 k1 version v2 ..`: compares with nothing, a value, or
 //!   the version its client read or wrote last.
-//! - `incr c1 k1 via=n1`, `fence c1 k1 via=n1`: increments; sees to it that the client's last change of unknown outcome
+//! - `incr c1 k1 via=n1`, `fence c1 k1 via=n1`: increments; makes sure that the client's last change of unknown outcome
 //!   is never applied.
 //! - `count k1 5 via=n1`, `reset k1 via=n1`: adds at `one`; deletes at `one`. The cluster needs the word `counter`.
 //! - `sadd k1 a via=n1`, `srem k1 a via=n1`: the same for a set. `reset-seen k1 via=n1` deletes what a read finds.

@@ -1,7 +1,7 @@
-//! Tellers: clients that run transactions, use a log, or change collections.
+//! Simulated transaction clients, called *tellers*: they run transactions, use a log, or change collections.
 //!
-//! Each transaction client is an `async` function that waits for its [`Desk`]. If no answer comes, the client sends the
-//! request again, to any node.
+//! Each transaction client is an `async` function that exchanges requests and answers with the simulated world through
+//! its [`Desk`]. If no answer comes, the client sends the request again, to any node.
 
 mod accounts;
 mod backup;

@@ -1,4 +1,4 @@
-//! A whole cluster with its clients, network and disks, in one thread: what happens next, and when.
+//! The simulated world and its event loop: a whole cluster with its clients, network and disks, in one thread.
 //!
 //! **Promise.** Everything that happens is an event at a tick; events of one tick happen in the order in which they
 //! were scheduled. Nothing reads a clock or draws from anywhere but the seed, so the same options give the same trace.

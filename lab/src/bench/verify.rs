@@ -1,14 +1,14 @@
-//! Checking what reads return, while the load runs.
+//! Online verification: checks what reads return while the benchmark runs.
 //!
 //! **Promise.** A [`Violation`] is never a false alarm: a read that cannot be checked passes.
 //!
 //! - *Upon every read*: each value is whole, was written to this very key, and by a write that had been sent. Values of
-//!   other runs are held to the first two.
+//!   other runs need only meet the first two conditions.
 //! - *Upon a read that began after a write to its key was acknowledged*, where the level promises overlap or a session
 //!   promises that its own writes are read: the answer is not the absence of the key, nor only values that are
 //!   certainly older. Those are earlier writes of the same writer, and writes of writers that were finished before.
-//! - *Upon a write whose outcome is unknown*: the second rule is not applied to its key any more. It may take effect at
-//!   any time, and then replaces newer values, as a write that has read nothing does.
+//! - *Upon a write whose outcome is unknown*: the second rule is not applied to its key any more. The write may take
+//!   effect at any time, and then replaces newer values, as any blind write does.
 //!
 //! A value of any other writer passes, because it may have replaced the acknowledged value. A full check needs the
 //! history and a checker; this module checks what one atomic word per key allows.

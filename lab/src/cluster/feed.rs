@@ -1,4 +1,5 @@
-//! Prepares a cluster for reads at `within:T`.
+//! Prepares a local cluster for reads at `within:T` (bounded staleness): turns on the change feed, and waits until no
+//! replica is behind.
 
 use std::time::{Duration, Instant};
 

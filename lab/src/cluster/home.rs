@@ -6,9 +6,10 @@
 //! **Promise.** A temporary directory is removed with its cluster, but never while a process uses it: every node holds
 //! a lock on its data ([`LOCK`]) for as long as the node lives, even a node that somebody has started again by hand.
 //!
-//! - *Upon the end*: if such a lock is held, the directory stays, and belongs to whoever holds it from then on.
-//! - *Upon the next start of a temporary cluster*: directories whose cluster was killed are removed. It was killed if
-//!   nobody holds the lock that a cluster keeps on its own directory ([`OWNED`]), which is made before the description.
+//! - *Upon the end*: if a node still holds such a lock, the directory stays, and is left to that node.
+//! - *Upon the next start of a temporary cluster*: remove the directories of clusters that were killed. A cluster holds
+//!   a lock on its own directory ([`OWNED`]), which it takes before it writes the description. So a cluster was killed
+//!   if no process holds that lock.
 
 use std::fs::{File, TryLockError};
 use std::io;

@@ -1,21 +1,22 @@
-//! The clients' own network, in which a client is in a region, or on the same side of a network partition as the node
-//! that it lives beside.
+//! Network partitions and distances for clients. Each client has a *home* node, and is in that node's region and on
+//! that node's *side* of a partition.
 //!
 //! **Promise.** While the sides are separate, nothing passes between a client and a node of another side, as if every
 //! packet between them were dropped; nobody is told. When the sides are joined, every stream continues where it
 //! stopped, as with TCP's retransmission: nothing is lost or reordered.
 //!
-//! **Who takes part.** Nodes cut the links among themselves; they know nothing of clients.
-//! Each client gets the [`Network`] of its home, and all of them follow one [`Sides`].
+//! **Who takes part.** Nodes cut the links among themselves; they know nothing of clients. Each client gets the
+//! [`Network`] of its home node, and all these networks follow one [`Sides`].
 //!
 //! **Rules**
 //! - *Upon connecting to a node of another side*: hang until the sides are joined, then connect. A connection that was
-//!   being made when they parted is handed over when they are joined.
+//!   being made when the sides were separated is handed over when they are joined.
 //! - *Upon reading, writing, flushing or closing a stream to a node of another side*: wait; be woken when the sides
 //!   change.
-//! - *Upon a node in another region*: bytes take half the regions' round trip each way. If no node of the client's
-//!   region has a link to it, it is on another side.
-//! - *Upon what was written before*: it is on its way and arrives. Its answer is read when the sides are joined.
+//! - *Upon a node in another region*: bytes take half the regions' round trip each way. The node is on another side if
+//!   no node of the client's region has a link to it.
+//! - *Upon bytes that were written before the separation*: they still arrive. Their answer is read when the sides are
+//!   joined.
 //!
 //! **Invariants.** Checking whether the link is open and registering a waker is one step under one lock, so no change
 //! is missed. Each direction of a stream has at most one waker, which is dropped with that direction.

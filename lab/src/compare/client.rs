@@ -1,10 +1,13 @@
-//! One client: does its operations when they are due, and notes what it did and saw.
+//! One client of a comparison: sends its operations when they are due, and notes their results. There are three kinds
+//! of operation:
 //!
-//! - *A read* at the level of reads.
-//! - *A write* at the level of writes, blindly: it replaces what its coordinator holds or, at a strict level, reads.
-//! - *An update*: a read, and a write that replaces what was read and nothing else. Where writes are linearizable that
-//!   is a compare-and-set, by token if the read has one; elsewhere a put with the read's context, which keeps what it
-//!   did not see as a sibling. A program that knows no contexts puts blindly instead; then updates may be lost.
+//! - *A read*, at the level that the plan gives to reads.
+//! - *A write* without a context, at the level of writes. It replaces the values that its coordinator holds or, at a
+//!   strict level, reads first.
+//! - *An update*: a read, and a write that replaces what was read and nothing else. Where writes are linearizable, the
+//!   write is a compare-and-set, by token if the read has one. Elsewhere it is a put with the read's context, so a
+//!   value that the read did not see stays as a sibling. A program that knows no contexts puts blindly instead; then
+//!   updates may be lost.
 //!
 //! Values are unique: `c7.12` is the twelfth of client 7.
 

@@ -1,8 +1,7 @@
-//! Which values a put replaced, found out from contexts.
+//! Works out the history's field `covers`, the values that a put replaced, from the put's context.
 //!
-//! A put's context says which versions the put had seen, by a number for each; the answers to reads and puts say which
-//! value has which number. Only the smallest sufficient set is listed: the values that none of the others had replaced
-//! already.
+//! A put's context has the dots of the versions that the put had seen. The answers to reads and puts say which value
+//! has which dot. Only the smallest sufficient set is listed: the values that none of the others had replaced already.
 //!
 //! A retried put may have become two versions. Its value counts as replaced once all its versions that anybody saw are
 //! replaced. A history cannot say that only some versions are replaced, so nothing is recorded for a put that replaced

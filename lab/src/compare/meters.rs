@@ -1,9 +1,8 @@
-//! What a run cost the cluster, and how long its messages travelled: read from the nodes' metrics while it runs.
+//! Samples the nodes' metrics during a run: its cost in messages and fsyncs, and the delays of its messages.
 //!
-//! - *Upon a look*: every node that answers is asked for its counters, and what they grew by is added up. A node that
-//!   was started again counts from 0, and what it counted since its last look before is lost: about half a second of
-//!   one node.
-//! - *Upon a node without such counters*: nothing is claimed, the numbers are absent.
+//! - *Upon each sample*: ask every node for its counters, and add up their growth. A restarted node counts from 0, so
+//!   what it counted between its last sample and its restart is lost: about half a second of one node.
+//! - *Upon a node without such counters*: report no numbers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

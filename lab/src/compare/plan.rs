@@ -1,4 +1,4 @@
-//! What to compare: the work, the faults, and where.
+//! The plan of a comparison: the workload, the faults, and the cluster to run on.
 
 use std::sync::Arc;
 use std::time::Duration;

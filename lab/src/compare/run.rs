@@ -1,4 +1,5 @@
-//! One level of Quorate, as a testbed of the comparison.
+//! Runs one level of a comparison on Quorate: starts a cluster or connects to a running one, and supplies the clients,
+//! faults and metrics that `trial.rs` needs.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Which faults are made when: the same for every level that is compared.
+//! The fault schedule of a comparison: which faults are injected when. Every level gets the same schedule.
 //!
 //! **Promise.** A schedule is a function of the requested faults, the nodes, the window and a seed. Nothing reads a
 //! clock or draws randomness of its own. Every fault in a schedule can be injected, and ends within the window.
@@ -10,10 +10,10 @@
 //! | filling a window with faults | `steady.rs` |
 //!
 //! **Rules**
-//! - *Upon faults without times*: they follow each other, on and off, never two at once, with calm at the begin and at
-//!   the end. A window that cannot hold each of them once, long enough to be noticed, is refused.
+//! - *Upon faults without times*: they follow each other with pauses, never two at once, and the measured window begins
+//!   and ends without a fault. A window is refused if it cannot hold each fault once, for long enough to be noticed.
 //! - *Upon stated times*: they are taken as they are, however short. Several faults may last at the same time, also so
-//!   many that no majority is left, but not two that use one process or that both cut links.
+//!   many that no majority is left, but two such faults may not use the same process, or both cut links.
 
 mod request;
 mod steady;

@@ -10,13 +10,13 @@
 //! Another store keeps the same schedule, with faults and evidence of its own ([`super::store`]).
 //!
 //! **Rules**
-//! - *Upon the time of a fault*: see how things are, then make it. If another one took so long that its time is over,
-//!   leave it out.
-//! - *While it lasts, until it has shown*: ask all nodes how they see each other, ten times a second.
-//! - *Upon its end*: look once more, then mend it. A process that was killed is started again, and its fault ends when
-//!   it serves and another node sees it.
-//! - *Upon a node that ends by itself*: go on; [`Stage::mend`] says so.
-//! - *Upon mending*: resume, heal, start again whatever is dead, wait until all see each other.
+//! - *Upon the time of a fault*: record how the nodes see each other, then inject the fault. Skip the fault if another
+//!   one took so long that its time is over.
+//! - *While the fault lasts, until its effect has shown*: ask all nodes how they see each other, ten times a second.
+//! - *Upon the fault's end*: ask the nodes once more, then heal the fault. A killed process is started again, and its
+//!   fault ends when it serves and another node sees it.
+//! - *Upon a node that ends by itself*: go on; [`Stage::mend`] reports the node.
+//! - *Upon that call*: resume paused nodes, heal all links, start dead nodes, and wait until all see each other.
 //!
 //! **Invariants.** The sides of the clients are separated no later than those of the nodes, and joined no sooner: a
 //! client never sees more than the node that it lives beside. No partition outlives [`Stage::play`] for clients.

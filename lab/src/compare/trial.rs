@@ -1,5 +1,7 @@
-//! One trial, the same for every store: load the keys, work under the faults, mend, read for the last time, and write
-//! the history.
+//! A trial: the run of one level or mode in a comparison. It loads the keys, runs the workload under the faults, heals
+//! them, reads the keys once more, and writes the history.
+//!
+//! The steps are the same for every store.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

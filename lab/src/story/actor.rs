@@ -1,8 +1,8 @@
-//! Clients with names, whose every operation is written down.
+//! The clients of a story. Each has a name, and records all its operations.
 //!
-//! **Promise.** Each operation an [`Actor`] makes is in the record once it has ended, with the moment of its call and
-//! that of its answer on the one clock of the [`Recorder`], and with what the client was told, not what somebody
-//! concluded from it. The order of the record is that in which operations ended.
+//! **Promise.** Each operation of an [`Actor`] is in the record once it has ended. The record has the times of the call
+//! and of the answer, on the one clock of the [`Recorder`], and the answer as the client got it, without
+//! interpretation. Operations are recorded in the order in which they ended.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,5 +1,7 @@
-//! An effect is read before its cause: the album names a photo that the reader's replica lacks.
-//! At `one` it is told a second time, with a barrier between the photo and the album.
+//! The story of a causality violation: a reader sees an album that names a photo, but the reader's replica lacks the
+//! photo.
+//!
+//! At `one` the story is played a second time, with a causal barrier between the writes of the photo and of the album.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! A blind write after another write, and then two writes at once. All but the write of 2 have a context.
+//! The story of blind writes: a write without a context follows another write, and then two writes run at once. All
+//! writes but that of 2 have a context.
 //!
 //! ```text
 //! A  via n1   [write 1]                       [write 3]

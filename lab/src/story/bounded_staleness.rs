@@ -1,4 +1,5 @@
-//! A bound that holds while a region is cut off: its replica answers for T, and then refuses.
+//! The story of bounded staleness, `within:T`: while a region is cut off, its replica answers reads for the time T, and
+//! then refuses them.
 //!
 //! ```text
 //! W  in eu            cut: [write 12]

@@ -1,10 +1,11 @@
-//! A run as a history.
+//! Converts the record of a story's run into a history for the checker.
 //!
-//! - *Upon an operation*: it becomes a line. Asking for an outcome and taking a lock do not.
-//! - *Upon an increment*: it becomes a compare-and-set from the old number to the new one. If it was not answered, a
-//!   later answer under the same name gives the number. If there is none, it is left out.
-//! - *Upon a blind write*: what it covered is unknown. Only the first write of a key is known to cover nothing. That is
-//!   said if other writes of the key say what they replace; otherwise the key is judged as a plain register.
+//! - Each operation becomes a line, except asking for an outcome, taking a lock, and others that the format lacks.
+//! - An increment becomes a compare-and-set from the old number to the new one. If the increment was not answered, a
+//!   later answer under the same operation id gives the number. Without such an answer the increment is left out.
+//! - It is unknown which values a blind write replaced (*covered*). Only the first write of a key is known to cover
+//!   nothing. The history says so if other writes of the key list what they replace. Otherwise the key is judged as a
+//!   plain register.
 
 use quorate_checker::format::{OperationLine, Values};
 

@@ -1,4 +1,4 @@
-//! Three writes, ordered by wall clocks, by Lamport timestamps and by version vectors.
+//! The story of last write wins: three writes are ordered by wall clocks, by Lamport timestamps and by version vectors.
 //!
 //! ```text
 //! A  via n1, whose clock is ahead   [write a]

@@ -1,4 +1,4 @@
-//! Two clients read a number, compute, and write it back.
+//! The story of a lost update: two clients read a number, compute, and write it back.
 //!
 //! ```text
 //! A   [read 10]  [write 9: one sold]

@@ -1,4 +1,5 @@
-//! The holder of a lock stops for so long that the lock is given to somebody else, and goes on without knowing it.
+//! The story of fencing tokens: the holder of a lock pauses until another client has the lock, and then writes as if it
+//! still held the lock.
 //!
 //! ```text
 //! A   [takes the lock]  ~~~~~~~~~~~ paused ~~~~~~~~~~~~~  [writes]
@@ -6,8 +7,8 @@
 //! ```
 //!
 //! The lock is that of the client library: a semaphore with one permit, whose holder names itself as an elected leader
-//! does. Its *token* grows with every holder. The first run writes the file without a word of the lock. In the second
-//! each write comes with its holder's token, and the store refuses the lower one.
+//! does. Its *token* grows with every holder. In the first run the writes carry no token. In the second each write
+//! comes with its holder's token, and the store refuses the lower one.
 //!
 //! A takes the lock on a runtime of its own, which then runs no more: nothing renews or releases the lock. The store
 //! cannot tell that from a stopped process.

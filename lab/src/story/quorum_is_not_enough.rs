@@ -1,4 +1,5 @@
-//! A slow write, two readers: the first is shown the new value, the second, later, the old one.
+//! The story of why quorums are not linearizable: during a slow write, one reader sees the new value, and a later
+//! reader sees the old one.
 //!
 //! ```text
 //! W  via n1   [----------------- write 2 -----------------]     n1 has it at once; n2's copy is lost, n3's is late

@@ -1,7 +1,7 @@
-//! What is left of a story once it was played: operations, faults and copies, all on one clock.
+//! The record of a story's run: its operations, its faults and the values that each replica held, all on one clock.
 //!
-//! Nothing here is a judgement. An [`Operation`] says what its client was told; whether a read was stale is found out
-//! by whoever reads the record as a history.
+//! The record has no verdicts. An [`Operation`] has the answer that its client got. The checker finds out whether a
+//! read was stale, from the record as a history.
 
 use std::time::Duration;
 

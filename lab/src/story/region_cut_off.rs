@@ -1,4 +1,5 @@
-//! A region is cut off. Its carts go on and are merged afterwards; its locks do not.
+//! The story of a region that is cut off: its clients can still change a shopping cart, which is merged afterwards, but
+//! cannot take a lock.
 //!
 //! ```text
 //! A  in eu, with us   [read milk] [write milk,eggs]                 [lock: taken]
@@ -6,7 +7,8 @@
 //! C  in us                                                                          healed: [read both] [merge]
 //! ```
 //!
-//! B asks while the lock is free: it is refused for the lack of a majority, not for a holder.
+//! B asks while the lock is free: B is refused because it reaches no majority, not because another client holds the
+//! lock.
 //!
 //! Source: DDIA chapter 9, figure 9-7.
 

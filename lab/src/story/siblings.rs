@@ -1,4 +1,5 @@
-//! Two carts that grew from one, kept side by side until somebody merges them.
+//! The story of siblings: two clients change the same cart concurrently, and the store keeps both versions until a
+//! third client merges them.
 //!
 //! ```text
 //! A   [read milk]   [write milk,eggs]

@@ -1,12 +1,11 @@
-//! Where stories are played: a cluster of three processes, its faults, and somebody who looks at each copy.
+//! The cluster on which stories run: three processes, their faults, and a task that polls each replica's copy of a key.
 //!
-//! **Promise.** What a run finds was made by the run alone: it has a key of its own, and it begins when nothing is
-//! broken and all see each other. Faults are on the record from the moment at which all nodes had been told of them.
+//! **Promise.** Runs do not affect each other. Each run has a key of its own, and begins when no fault is active and
+//! all nodes see each other. A fault is recorded from the moment at which all nodes had been told of it.
 //!
-//! - *Upon silence*: nodes of a stage do not count each other as down for it, unless the story asks for that, so that
-//!   what is cut or slow is waited for. Chance is off: no read repairs what it does not need. A further replica is
-//!   asked soon.
-//! - *Upon watching*: each replica is asked at `one`, which it answers from its own copy, every few milliseconds.
+//! - Nodes do not count a silent peer as down, unless the story asks for that. So requests wait for a cut or slow link.
+//! - Random background read repair is off, and a read soon asks a further replica.
+//! - The polling task reads each replica at `one` every few milliseconds. The replica answers from its own copy.
 
 use std::collections::BTreeSet;
 use std::path::Path;

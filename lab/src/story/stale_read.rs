@@ -1,13 +1,13 @@
-//! A read elsewhere, right after a write was acknowledged.
+//! The story of a stale read: a client reads at another node, right after a write was acknowledged.
 //!
 //! ```text
 //! W  via n1   [] write 2
 //! R  via n3       [] read 1 at one: n3 answers from its own copy
 //! ```
 //!
-//! All that n1 says to other nodes is late, so the write is on its way to n3 while n3 is asked. At `one` the
-//! acknowledgement did not wait for it, and the read does not look further; at levels whose read and write quorums
-//! overlap one of the two has to.
+//! All messages from n1 to other nodes are delayed, so the write is still on its way to n3 when n3 is asked. At `one`
+//! the acknowledgement does not wait for n3, and the read asks no other replica. Where read and write quorums overlap,
+//! either the write waits or the read asks another replica.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A transfer whose coordinator dies between the votes and the outcome; beside it the same by classical two-phase
-//! commit.
+//! The story of two-phase commit: a transfer's coordinator dies between the votes and the outcome. Classical two-phase
+//! commit runs the same transfer beside it.
 //!
 //! ```text
 //! A  via n1   [transfer 10 .......  n1 is killed: outcome unknown
@@ -8,7 +8,7 @@
 //! D  2PC                             [read both .................. blocked
 //! ```
 //!
-//! n2 and n3 accept the votes of both keys, but what they say is late. So n1 never hears of it.
+//! n2 and n3 accept the votes of both keys, but their answers are delayed. So n1 never learns of the votes.
 //!
 //! The classical protocol runs in this process: two participants that lock their value when they vote yes, and a
 //! coordinator that alone may tell them the outcome. It is stopped when n1 is killed.

@@ -1,4 +1,4 @@
-//! An increment whose coordinator dies after it was applied and before it could say so.
+//! The story of an unknown outcome: an increment is applied, and its coordinator dies before it can answer.
 //!
 //! ```text
 //! A  via n1   [incr +1 ...............        n1 is killed: outcome unknown
@@ -6,8 +6,9 @@
 //! B  via n3                                                                 [read 11]
 //! ```
 //!
-//! What n2 and n3 say is late. So there is a time in which both have accepted the new state, which is thereby decided,
-//! and n1 has not heard of it: after n1 has offered the state, and before that round trip is over.
+//! The answers of n2 and n3 are delayed. So for a while both have accepted the new state, which is thereby chosen, and
+//! n1 does not know that. n1 is killed in that time: after it has proposed the state, and before the round trip is
+//! over.
 
 use std::time::Duration;
 

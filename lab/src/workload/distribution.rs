@@ -1,4 +1,4 @@
-//! Which keys are popular.
+//! Key distributions: how often a workload picks each key.
 //!
 //! Zipfian popularity is drawn by inverting an approximation of its distribution function, which costs one power per
 //! draw and a sum over all keys once. The most popular key is number 0; where keys lie in the ring is decided by a hash

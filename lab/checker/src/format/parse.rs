@@ -1,4 +1,4 @@
-//! Lines in, a history out.
+//! Parses lines of JSON into a history.
 
 use std::io::BufRead;
 

@@ -1,4 +1,4 @@
-//! A history in, lines out.
+//! Writes a history as lines of JSON.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,12 +1,12 @@
 //! A counter-example prepared for drawing: the operations that prove it, the concurrent operations on the key, and
 //! arrows.
 //!
-//! **Who is listed**, at most [`LISTED_MAX`] operations of the key:
-//! 1. those that prove the violation (of very many, the last 24);
-//! 2. the writes of the values that those met, and the writes that they missed;
-//! 3. those that overlap the time of the others, the closest to the violation first. The rest is counted.
+//! **The excerpt lists** at most [`LISTED_MAX`] operations of the key:
+//! 1. the operations that prove the violation, or the last 24 of them;
+//! 2. the writes of the values that those operations found, and the writes that they missed;
+//! 3. the operations that ran at the same time, the closest to the violation first. The rest are only counted.
 //!
-//! The order and the number are the same for the same history: nothing depends on who asks.
+//! The same history always gives the same operations, in the same order.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Shares, quantiles and their bounds.
+//! Statistics for the report: percentages, quantiles and confidence intervals.
 
 use super::report::{Quantiles, Rate};
 

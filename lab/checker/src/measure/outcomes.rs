@@ -1,4 +1,5 @@
-//! How operations ended, and when nobody was answered.
+//! Outcome counts and availability: how many operations succeeded, were refused or ended unknown, and the longest time
+//! without an answer.
 //!
 //! A compare-and-set that found another value than it expected was still answered: it counts as `ok` here, and as a
 //! conflict.

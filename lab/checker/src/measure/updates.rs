@@ -1,4 +1,5 @@
-//! Lost updates: read, change, write, and somebody else's change in between is gone.
+//! Lost updates: counts how often a client read a key, wrote it back, and so overwrote a change that another client had
+//! made in between.
 //!
 //! **What is counted.** A *read-modify-write* is a compare-and-set that was applied, or an acknowledged write of a
 //! client whose own previous operation on that key was a read with a result. If the history marks the
@@ -8,14 +9,14 @@
 //! write was done, and the other client never saw that write.
 //!
 //! **What proves it.**
-//! - Where writes say what they covered: the update is among what this write covered itself, and neither in the base
-//!   nor replaced or overwritten by what is.
+//! - Where the history lists the values that each write replaced (*covered*): this write directly covered the update.
+//!   The update is not in the base, and no value of the base had replaced or overwritten the update.
 //! - On a plain register: the update was called after all of the base had returned, and returned before this write was
 //!   called. The same holds for a blind write on a key whose writes are all at `quorum`, `each_quorum` or `all`.
 //! - Elsewhere (siblings, and nobody says what was covered) nothing is judged: the write may stand beside the update.
 //!
-//! A history cannot show that a client wrote *because* of what it read. So without `update`, a workload whose clients
-//! write blindly has updates that nobody minds losing. A delete takes part as an update, not as a read-modify-write.
+//! A history cannot show that a client wrote *because* of what it read. So without `update`, the count includes writes
+//! that were meant to overwrite any value. A delete takes part as an update, not as a read-modify-write.
 
 use super::Measured;
 use super::report::Rate;

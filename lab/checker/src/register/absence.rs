@@ -1,14 +1,15 @@
-//! Whose absence was met: the beginning's, or which delete's.
+//! Attribution of absences: finds whether an operation that saw no value saw the initial state or a delete, and which
+//! delete.
 //!
-//! An absence `r` (a read of nothing, or a cas from nothing) cannot be delete `d`'s if `d` was called after `r` ended,
-//! or if something else was certainly put in between: `w` with `d` ended before `w` was called and `w` ended before `r`
-//! was called. It cannot be the beginning's if anything was certainly put before `r` was called. What remains are the
-//! candidates:
+//! Let `r` be a read that found nothing, or a cas from nothing. `r` cannot have seen the delete `d` if `d` was called
+//! after `r` ended. Nor can it if a put `w` certainly lies between the two: `d` ended before `w` was called, and `w`
+//! ended before `r` was called. `r` cannot have seen the initial state if anything was certainly put before `r` was
+//! called. The remaining causes are the candidates:
 //!
-//! - none: a violation by itself;
-//! - one: certain;
-//! - several: a guess, the last that ended before `r` was called. If the guesses explain everything, that is a proof;
-//!   if they do not, it is none.
+//! - With no candidate, `r` is a violation.
+//! - With one candidate, the cause is certain.
+//! - With several, the check guesses the last candidate that ended before `r` was called. If the guesses explain all
+//!   results, the key is linearizable. If they do not, nothing is proved.
 
 use super::facts::{Facts, NEVER, NONE};
 use crate::history::Nanos;

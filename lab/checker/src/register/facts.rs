@@ -1,4 +1,7 @@
-//! What one key's operations say: what was put, what was seen, and which unknown puts must have happened.
+//! The input of the exact linearizability check: sorts one key's operations into puts, observations and failed cas.
+//!
+//! This module also finds the puts of unknown outcome that must have happened, because another operation saw their
+//! value.
 
 use crate::history::{Action, History, Nanos, Outcome, Seen, ValueId};
 use crate::specification::register::Held;

@@ -1,4 +1,8 @@
-//! Clusters, chains and zones: whether there is an order, given whose every value and every absence was.
+//! The zone test of the exact linearizability check: decides whether some order of a key's operations explains all
+//! results.
+//!
+//! The test needs to know which put wrote each value, and what caused each absence. The parent module defines clusters,
+//! chains and zones.
 
 use super::absence::{self, Absence, BEGINNING};
 use super::evidence;

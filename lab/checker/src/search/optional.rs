@@ -1,11 +1,12 @@
-//! Optional tasks, which may never have taken effect: finds those that the search need not try.
+//! Pruning of optional tasks: finds the operations of unknown outcome that the linearizability search need not try.
 //!
 //! A search tries optional tasks in every combination, so a few dozen that nobody saw, or that are all alike, would
 //! cost more than all the rest.
 //!
-//! - *Unnoticed*: nobody who took effect can have answered as he did because of it. Whatever can be explained with it
-//!   can be without.
-//! - *Alike*: of equal tasks the one that was called first does wherever another does, and asks for less.
+//! - *Unnoticed tasks* are left out. A task is unnoticed if no answer depends on it, directly or through other tasks.
+//!   If an order with that task explains the history, so does an order without it.
+//! - *Equal tasks* are tried in the order of their calls. The task that was called first fits wherever a later one
+//!   fits, and fewer tasks have to precede it.
 
 use super::{Specification, Task};
 

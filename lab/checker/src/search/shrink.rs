@@ -1,4 +1,4 @@
-//! Fewer operations that still have no order.
+//! Shrinks a counter-example of the linearizability search: finds fewer operations that still have no valid order.
 //!
 //! A linearizable history stays linearizable without operations that none of the others
 //! [notices](super::Specification::notices). So if the remaining operations have no order, neither has the whole

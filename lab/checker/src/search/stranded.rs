@@ -1,8 +1,10 @@
-//! Stranded tasks: those that could never be placed any more if the search left a state.
+//! Pruning by stranded tasks: finds the operations that the linearizability search could never place if it left the
+//! current state.
 //!
-//! An unplaced task that needs a trait of the state is stranded when the state loses the trait and no remaining task
-//! provides it. With unique values this rule says at once that a value must not be overwritten while it has readers
-//! left; without the rule the search would find out only after trying everything that could come in between.
+//! A *trait* is a property of a state, such as holding a certain value. An unplaced task that needs a trait is stranded
+//! when the state loses the trait and no remaining task provides it. With unique values this rule says at once that a
+//! value must not be overwritten while it has readers left; without the rule the search would find out only after
+//! trying everything that could come in between.
 
 use super::{Specification, Task};
 use crate::history::Nanos;

@@ -1,4 +1,5 @@
-//! The live siblings of a key that takes eventual writes too.
+//! The sequential specification of a multi-value register: a key that takes both linearizable and eventual writes, and
+//! so may have siblings.
 //!
 //! The state is the set of live values. An operation of the linearizable level treats the set as a register: a put
 //! replaces the whole set, and a cas compares the whole set. An eventual put replaces the values that its context

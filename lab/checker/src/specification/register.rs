@@ -1,4 +1,4 @@
-//! One value or none: read, write, delete, cas.
+//! The sequential specification of a register: a key holds one value or none, and takes reads, writes, deletes and cas.
 
 use crate::history::ValueId;
 use crate::search::Specification;

@@ -1,4 +1,5 @@
-//! A report with the history's texts: for people, and for programs.
+//! Formats the report of the linearizability check with the history's keys and values: as text for people, and as data
+//! for programs.
 
 use std::fmt;
 

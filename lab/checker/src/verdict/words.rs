@@ -1,4 +1,4 @@
-//! A broken rule in one sentence.
+//! Describes a violation of linearizability in one sentence.
 
 use std::fmt;
 

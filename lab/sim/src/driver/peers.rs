@@ -1,4 +1,4 @@
-//! A node's peers: which of them the node hears, and whose data directories it accepts.
+//! Simulates heartbeats and the identity check. A node notices a silent peer, and refuses a peer that has lost data.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

@@ -1,4 +1,7 @@
-//! Scrubs, prefix counts and expiry counts under simulation. All read records while clients change them.
+//! Simulates the background jobs that read all records while clients change them: scrubs, counting the keys of a
+//! prefix, and counting expired keys.
+//!
+//! This module also checks the resulting counters against the records.
 
 use bytes::Bytes;
 use quorate_anti_entropy::index::is_doubtful;

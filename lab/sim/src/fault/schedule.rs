@@ -1,4 +1,4 @@
-//! When which faults come and go during the chaos.
+//! The fault schedule: when each fault begins and ends during a run's chaos phase.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Blind puts: of their values a read shows one, and it shows every value that was written with a context.
+//! Checks reads that find several live values. A read shows at most one value of blind puts, and every value that was
+//! written with a context.
 
 use quorate_checker::history::{Action, Operation, ValueId};
 use quorate_checker::level::Promise;

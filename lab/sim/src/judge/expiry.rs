@@ -1,9 +1,9 @@
-//! Values that expire.
+//! Checks values that expire.
 //!
-//! An expired value is gone as if somebody had deleted it: no checker needs to know more. The time of the expiry is not
-//! quite certain, because clocks differ, and nobody was told. So the history records an expiry as an eventual delete of
-//! just that value, of unknown outcome. The values that a blind put overwrites expire with it. A separate rule checks
-//! that no value is shown after its expiry time.
+//! An expired value is gone as if somebody had deleted it: no checker needs to know more. The time of the expiry is
+//! uncertain, because clocks differ and no client is told of it. So the history records an expiry as an eventual delete
+//! of just that value, of unknown outcome. The values that a blind put overwrites expire with it. A separate rule
+//! checks that no value is shown after its expiry time.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Writes with a fencing token: whoever has lost a lock changes nothing that a later holder has written.
+//! Checks writes with a fencing token. A client that has lost a lock changes no key that a later holder has written,
+//! and a write is refused only after a write with a greater token.
 
 use quorate_checker::history::KeyId;
 use quorate_protocol::paxos::Token;

@@ -1,4 +1,5 @@
-//! Variants: some runs of a workload have a small cluster, or use the levels that a move or a restart strains most.
+//! Variants of a workload: some seeds give each key only one or two replicas, or use the levels `one` and `all`, which
+//! moves and restarts strain most.
 
 use quorate_protocol::Level;
 

@@ -1,5 +1,5 @@
-//! Nodes that start with an empty data directory, and found, join or are rebuilt by
-//! [`quorate_protocol::membership::bootstrap`].
+//! Simulates bootstrap: a node with an empty data directory founds a cluster, joins one or is rebuilt, as
+//! [`quorate_protocol::membership::bootstrap`] decides.
 //!
 //! A round of peer requests takes no time here: each node that runs and is not cut off answers, unless the answer is
 //! lost. The request for admission goes to a member's own tasks, and a later round fetches the answer. Now and then the

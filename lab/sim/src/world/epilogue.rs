@@ -1,4 +1,7 @@
-//! Epilogues: a run of a variant ends with a fault that random faults seldom add up to.
+//! Epilogues: fixed scenarios at the end of some runs, which random faults seldom produce.
+//!
+//! One epilogue crashes all nodes, and then checks retried puts. The others move a key, and then check a former replica
+//! that was cut off, or a new replica that was down.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

@@ -1,13 +1,13 @@
 //! Fault injection: how each fault takes effect in the simulated world, and how it ends.
 //!
 //! **Rules.**
-//! - *Upon a fault*: do it and count it, or do nothing if it cannot be done now (a dead process does not die).
-//! - *Upon a process's death, or a reset of its connections*: most of those at the other ends hear of it, the others
-//!   find out by silence.
-//! - *Upon the loss of a disk*: note the operations that only it held; whether their levels excuse that is for the
-//!   judge to say.
-//! - *Upon the end of an episode*: end what began in it, unless another episode keeps it so.
-//! - *Upon the heal*: end all of it for good, set all clocks right, and start every process that can start.
+//! - *Upon a fault*: inject it and count it. Do nothing if it is impossible now, such as the crash of a dead process.
+//! - *Upon a process's death, or a reset of its connections*: most of its peers and clients are told at once. The
+//!   others notice only the silence.
+//! - *Upon the loss of a disk*: note the operations that only that disk held. The checker decides whether their levels
+//!   allow the loss.
+//! - *Upon the end of an episode*: end the faults that began in that episode, unless another episode keeps them active.
+//! - *Upon the heal*: end all faults for good, set all clocks right, and start every process that can start.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Scans that go on beside everything else.
+//! Runs the scanning clients beside a run's other clients, and passes their results to the checker.
 
 use quorate_protocol::Tick;
 use quorate_protocol::api::failure::Failure;

@@ -1,4 +1,5 @@
-//! Requests for faults: `KIND[:TARGET][@FROM-UNTIL]`, in a list with commas.
+//! Parses the list of faults for `quorate compare`, as in `kill:n2,slow:n3=200ms`. Each item is
+//! `KIND[:TARGET][@FROM-UNTIL]`.
 //!
 //! | request | asks for |
 //! |---|---|
@@ -11,8 +12,8 @@
 //! | `cut`, `cut:us` | some region, or this one, is cut off from the others |
 //! | `none` | nothing, and stands alone |
 //!
-//! All faults of a list have times, or none has: a fault without times is made wherever there is room, and beside
-//! stated times nobody could foresee where.
+//! All faults of a list have times, or none has. A fault without times is placed wherever there is room, and beside
+//! stated times the user could not foresee where that is.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,4 +1,5 @@
-//! Filling a window with faults, one after another.
+//! Schedules faults that have no stated times: fills the measured window with them, one after another, with a pause
+//! (*calm*) between two.
 //!
 //! ```text
 //!  calm | fault | calm | fault | calm | fault | calm | .. | fault | calm

@@ -1,4 +1,4 @@
-//! One fault on its way through the schedule.
+//! The state machine of one scheduled fault, from its injection until it is healed.
 //!
 //! ```text
 //! due --> lasting --> returning --> over      only a process that was killed has to return

@@ -1,4 +1,4 @@
-//! Why a fault was not made, or not mended.
+//! Why a fault could not be injected or healed.
 
 use std::time::Duration;
 

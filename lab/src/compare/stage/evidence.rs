@@ -1,17 +1,17 @@
 //! The evidence that a fault took effect, taken from what the nodes report about each other.
 //!
-//! Nothing is taken for granted because a command succeeded. A change has to be seen: somebody saw a node up before the
-//! fault and counts it as down now, or measured a short round trip before and a long one now. So what an earlier fault
-//! left behind proves nothing.
+//! A command that succeeded is no evidence. A change has to be seen: a peer saw a node up before the fault and counts
+//! it as down now, or measured a short round trip before and a long one now. So the remains of an earlier fault prove
+//! nothing.
 //!
 //! How each fault shows:
 //!
-//! - kill, pause: another node counts it as down; the process was seen to be gone, or all its threads to stand still,
-//!   by whoever did it.
-//! - partition, cut, one-way: all nodes that it parts, as far as they run, count each other as down.
-//! - slow: the round trip of a heartbeat from or to the node takes as long as the delay; or it counts as down, if no
-//!   heartbeat waits so long.
-//! - skew: the node says that its clock shows what the time here does not explain ([`clock`](super::clock)).
+//! - kill, pause: another node counts the node as down. The code that sent the signal has already seen that the process
+//!   is gone, or that all its threads stand still.
+//! - partition, cut, one-way: all running nodes that the fault separates count each other as down.
+//! - slow: the round trip of a heartbeat from or to the node takes as long as the delay; or the node counts as down, if
+//!   no heartbeat waits so long.
+//! - skew: the node's wall clock has moved against this machine's clock ([`clock`](super::clock)).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

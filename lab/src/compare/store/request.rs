@@ -1,4 +1,6 @@
-//! Requests for stores: `NAME[:MODE+..]` in a list with commas. The last item may end in `=ADDRESS,..`.
+//! Parses `--store` of `quorate compare`, as in `quorate,valkey:replica+wait`.
+//!
+//! Each item is `NAME[:MODE+..]`. The last item may end in `=ADDRESS,..`, to name a store that is already running.
 
 use std::fmt;
 

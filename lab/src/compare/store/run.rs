@@ -1,4 +1,4 @@
-//! One mode of another store, as a testbed of the comparison.
+//! Runs one mode of another store in a comparison: supplies the clients and faults that `trial.rs` needs.
 //!
 //! The history tells the checker what was promised: an operation has the level `linearizable` only if the mode promises
 //! linearizability for that operation, and the header has `quiet` only if writes must be durable. So `quorate check`

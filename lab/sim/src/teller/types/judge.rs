@@ -1,9 +1,9 @@
 //! Checks that each replica and each read shows the collection that the operations imply.
 //!
-//! The checker keeps a log of all operations, each with the dots that its coordinator knew, and knows nothing of items
-//! or deltas. An observer that knows of some operations must show, in each CRDT field, what none of those operations
-//! has replaced. A read must know of all operations that its level promises, whatever its context says. So must a
-//! command.
+//! The checker keeps a log of all operations, each with the dots that its coordinator knew. It does not depend on how
+//! collections are stored or merged. A replica or read that knows of some operations must show, in each CRDT field, the
+//! effects that none of those operations has replaced. A read or a command must know of all operations that its level
+//! promises, whatever its context says.
 
 mod expiry;
 mod list;

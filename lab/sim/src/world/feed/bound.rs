@@ -1,5 +1,7 @@
-//! The checker of bounded staleness. Each read is held to the age that the read claims, which is less than its bound. A
-//! page of the feed that is up to date claims the time of its request.
+//! The checker of bounded staleness.
+//!
+//! Each read claims to include all writes that were acknowledged before some time, and is checked against that claim.
+//! The claim is stricter than the read's bound. A page of the feed that is up to date claims the time of its request.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

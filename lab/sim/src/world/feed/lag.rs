@@ -1,4 +1,5 @@
-//! The end of a run of `staleness`: a replica misses writes, and still reaches one peer. Random faults seldom do that.
+//! The last phase of the workload `staleness`: clients read at a replica that misses writes, but still reaches one
+//! peer. Random faults seldom produce that state.
 
 use quorate_node::repair::sync;
 use quorate_protocol::Level;
