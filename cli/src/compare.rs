@@ -1,16 +1,14 @@
 //! `quorate compare`: the same work under the same faults at several levels, and a report of what each really gave.
 //!
-//! - *For each level*: a cluster of real processes is started, clients work on it while faults are made, everything is
-//!   mended and read for the last time. The history is written, read back and judged: what is judged is what is in the
-//!   file.
-//! - *Nothing is judged by whoever runs the work*: verdicts and measures are the checker's, and those of `quorate
-//!   check` on the same file.
-//! - *Upon the end*: `report.html` and `report.json` beside the histories, and the verdicts as a table. The exit code
-//!   is the worst of the levels: 9 if one broke its own promise, 1 if a run was not what it was to be, 8 if nobody
-//!   knows.
+//! - *For each level*: start a cluster of real processes, run the clients while faults are injected, heal all faults,
+//!   and read the keys once more. The history is written to a file, and the checker reads that file.
+//! - *All verdicts and measures come from the checker*, so `quorate check` gives the same for the same file.
+//! - *Upon the end*: write `report.html` and `report.json` beside the histories, and print the verdicts as a table. The
+//!   exit code is the worst of the levels: 9 if one broke its own promise, 1 if a run did not go as planned, 8 if the
+//!   checker could not decide.
 //! - *Upon a level that cannot be run*: the levels before it are reported, and the command fails.
-//! - *Upon Ctrl-C or SIGTERM*: no process stays, nor a temporary directory, nor a fault on a cluster that runs anyway;
-//!   what was written before stays.
+//! - *Upon Ctrl-C or SIGTERM*: no process stays, nor a temporary directory, nor a fault on a cluster that was already
+//!   running. Files that were written before stay.
 
 mod cart;
 mod ladder;

@@ -4,16 +4,16 @@
 //! on those processes. However the demo ends (`quit`, end of input, a signal), it leaves no process and no temporary
 //! directory behind.
 //!
-//! - *Upon start*: one block that can be copied into another terminal as it is.
-//! - *Upon a line from a person*: the answer, and how it came about. An error never ends the demo, and Ctrl-C does not
-//!   either: it clears the line, and on an empty one it asks.
+//! - *Upon start*: print one block of text that can be pasted into another terminal.
+//! - *Upon a line from a person*: print the answer, and how it came about. An error never ends the demo. Ctrl-C clears
+//!   the line, and on an empty line asks whether to end.
 //! - *Upon a line from a script* (stdin is no terminal): the line is echoed with its answer. It must succeed, or fail
 //!   if it begins with `!`; a key without a value is a success. A command that does not exist always counts as failed.
 //!   If any line ended unexpectedly, the demo ends with 1, after the last line.
-//! - *Upon news of a key that is watched*: they stand behind the answer to the next line, also to an empty one.
+//! - *Upon a change of a watched key*: print the change after the answer to the next line, even an empty line.
 //! - *With `--hold`*: no prompt; the cluster runs until SIGTERM or Ctrl-C. A node that ends by itself is reported with
-//!   the command that starts it again. A node that was started again so is not the demo's: at the end it goes on, and
-//!   its data stay where they are.
+//!   the command that starts it again. A node that was started with that command does not belong to the demo: it keeps
+//!   running after the demo, and its data stay.
 
 mod answer;
 mod command;

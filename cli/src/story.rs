@@ -1,8 +1,8 @@
 //! `quorate story`: short guided runs on a real cluster, drawn and explained.
 //!
-//! **Promise.** What is drawn happened: three processes, and clients whose every answer was written down. What is said
-//! of it (stale, linearizable, lost) the checker found in that record. A run that did not come out as the story tells
-//! is played again, a few times; then the command says so and fails.
+//! **Promise.** A drawing shows what really happened, on three processes, with every answer to a client recorded. Each
+//! verdict (stale, linearizable, lost) is the checker's, on that record. A run whose result is not the one that the
+//! story expects is played again, a few times; then the command says so and fails.
 //!
 //! | idea | file |
 //! |---|---|

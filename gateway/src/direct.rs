@@ -1,4 +1,7 @@
-//! Direct reads: a gateway asks its own node, without a client, a context or a receipt.
+//! Direct reads, a fast path: a gateway reads from its own node without the Rust client. The answer has no context, and
+//! no report on the replicas.
+//!
+//! If the read fails with time left, the client takes over, with its retries.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The parts of the Redis gateway that a simulation replaces: its threads, and one rule.
+//! Test hooks of the Redis gateway: a simulation replaces the threads on which transactions run, and may plant one bug.
 
 use std::pin::Pin;
 

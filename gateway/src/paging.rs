@@ -1,11 +1,11 @@
 //! Keyset pagination of a collection, for HTTP and the command line.
 //!
-//! **Promise.** No node keeps any state, so any node goes on with a cursor. A field or member that is there all along
-//! comes once, in the order of names.
+//! **Promise.** No node keeps any state, so any node can continue from a cursor. A field or member that is there all
+//! along comes once, in the order of names.
 //!
-//! Where a cursor has no whole name, it counts entries: in a list, and among names that share their first 1,024 bytes.
-//! Such a cursor has hashes of the entries before it, by which the next page finds its place after pushes or pops at
-//! one end. If that place is lost or ambiguous, the page is refused.
+//! A cursor usually holds the name of an entry. It counts entries instead in a list, and among names that share their
+//! first 1,024 bytes. Such a cursor has hashes of the entries before it, by which the next page finds its place after
+//! pushes or pops at one end. If that place is lost or ambiguous, the page is refused.
 
 use std::fmt;
 use std::ops::Bound;

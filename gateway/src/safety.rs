@@ -1,4 +1,5 @@
-//! The safety of the data in JSON, for the console and `quorate status`.
+//! The cluster's health as JSON: whether all keys can be served, and how many further nodes may fail. The console and
+//! `quorate status` use it.
 
 use quorate_protocol::membership::layout::Safety;
 use serde::Serialize;

@@ -1,7 +1,8 @@
-//! Large collections in a backup: their pieces lie in pages of their own, and the key's record has a reference.
+//! Large collections in a backup. Their entries are stored in pieces, in pages of their own, and the key's record has a
+//! reference to those pages.
 //!
-//! A reference has the media type of an outline, which no stored value has, and the collection's expiry. It names its
-//! pages by their hashes, so the sum of a backup covers them.
+//! A reference is marked by the media type of an *outline* (a collection's kind and size), which no stored value has.
+//! The reference has the collection's expiry. It names its pages by their hashes, so the backup's checksum covers them.
 
 use quorate_protocol::Body;
 use quorate_protocol::api::collection::Outline;

@@ -1,4 +1,5 @@
-//! Size-tiered compaction: keeps the chain of a backup short, so that its cost does not grow with its number.
+//! Size-tiered compaction of incremental backups. A backup needs a *chain* of earlier ones, back to a full backup.
+//! Merging keeps the chain short, however many backups were made.
 //!
 //! *Upon a chain of [`CHAIN_MAX`] backups*: merge the newest ones, back to the oldest that is no larger than all after
 //! it together. The full backup is never merged. Earlier backups keep their files.

@@ -1,13 +1,14 @@
 //! The index of a backup: the fingerprint of each key, by the leaves of the nodes' Merkle trees.
 //!
-//! The next backup compares the index with the cluster to find what has changed. A restore does not need the index.
+//! The next backup compares the index with the cluster to find what has changed. In the tree below, a *part* is one
+//! bucket's keys in one partition. A restore does not need the index.
 //!
 //! ```text
 //!   root: parts --> 64 branches --> 64 leaves --> keys with their fingerprints
 //! ```
 //!
-//! The index is a copy-on-write tree. Its blocks lie in *packs*, and a link names a range of bytes in one pack. So a
-//! backup reads and writes only the blocks above the keys that have changed.
+//! The index is a copy-on-write tree. Its blocks lie in files called *packs*, and a link names a range of bytes in one
+//! pack. So a backup reads and writes only the blocks above the keys that have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Layers of sorted records. For each key, the last layer that has the key decides.
+//! Layers of sorted records, as in an LSM tree: a backup is a stack of layers. For each key, the last layer that has
+//! the key decides.
 //!
 //! Everything is read and written page by page, so memory does not grow with the backup.
 

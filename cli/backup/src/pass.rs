@@ -1,4 +1,5 @@
-//! One pass of a backup: adds a layer with all that a snapshot has otherwise than the layers before.
+//! One pass of a backup: compares a snapshot of the cluster with the backup's layers so far, and adds a layer with the
+//! keys that differ.
 //!
 //! **Invariant.** In each manifest that a pass leaves, the index says for each key what the layers hold. So a pass may
 //! end anywhere, and the next one goes on with another snapshot. After a complete pass the layers equal its snapshot.

@@ -1,11 +1,13 @@
-//! A directory or an S3 store, as a set of files.
+//! The storage of backups, called a *place*: a directory or an S3 store, behind one interface for files.
 //!
 //! **Rules.**
-//! - *Upon a failure that may pass*: say so, and repeat the request for [`PATIENCE`]. `object_store` could wait as
-//!   long, but it is silent, reuses a signature that expires, and also repeats what the store does not implement.
-//! - *Upon a store that demands checksums*, as one with Object Lock does: send them from then on. Some others refuse
-//!   them.
-//! - *Upon a place that cannot create a file only if it is absent*: look first, write, and read back.
+//! - *Upon a transient failure*: report it, and retry the request for [`PATIENCE`]. `object_store` could retry as long,
+//!   but it reports nothing, reuses a signature that expires, and also retries requests that the store does not
+//!   implement.
+//! - *Upon a store that demands checksums*, as one with Object Lock does: send them from then on. They are not sent
+//!   from the start, because some other stores refuse them.
+//! - *Upon a place that cannot create a file only if it is absent*: check that the file is absent, write it, and read
+//!   it back.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};

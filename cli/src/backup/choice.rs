@@ -1,4 +1,7 @@
-//! Checks of the backup that a restore takes when `--backup` names none: the last backup is not always the right one.
+//! Safety checks for a restore without `--backup`, which takes the last backup.
+//!
+//! The last backup is not always the right one. After a disaster, for example, it may be a backup of the new, empty
+//! cluster.
 
 use quorate_backup::{Archive, ArchiveError, Manifest, Pin, Summary};
 

@@ -5,14 +5,14 @@
 //!
 //! **Rules.**
 //! - *Upon a file with a line that is no record*: refuse it by line number, before anything is sent.
-//! - *Upon a file with content and nothing to store*: refuse it. Of any other, say how it is read.
+//! - *Upon a file with content and nothing to store*: refuse it. For any other file, say which format was detected.
 //! - *Upon a failure*: put the record again, until `--give-up-after` ([`super::put`]).
 //! - *Upon a refusal that every record would meet* (no such bucket, an impossible level), *upon a record that was given
 //!   up while no other was stored, upon a line that is no record any more, and upon SIGINT, SIGTERM or SIGHUP*: begin
-//!   no further record, end those at work, and stop. The counts are told in any case.
-//! - *While it goes on*: how far it has come is kept in `FILE.progress` ([`super::resume`]), so that `--resume` can go
-//!   on from there whether or not this load was resumed itself. Without `--resume` a load begins at the beginning. When
-//!   the progress cannot be kept, `--resume` is refused at once, and another load goes on without and says so.
+//!   no further record, finish the records under way, and stop. The counts are reported in any case.
+//! - *During the load*: keep the progress in `FILE.progress` ([`super::resume`]), so that `--resume` can continue from
+//!   there, whether or not this load was resumed itself. Without `--resume` a load starts at the first record. If the
+//!   progress cannot be saved, `--resume` is refused at once; any other load continues, and says so.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -4,12 +4,12 @@
 //! are put again, which replaces them with the same values.
 //!
 //! **Rules.**
-//! - *Upon the begin of a load*: the file is written, whether or not it resumes an earlier one, so that every load can
-//!   be resumed.
-//! - *Upon a record that was stored*: the place moves on if no earlier record is outstanding.
-//! - *Upon a record that failed*: the place stays before it for good, so that the next run puts it again.
-//! - *Upon saving*: the file is written beside its name and renamed, so a killed load leaves an old place, never half a
-//!   one.
+//! - *Upon the start of a load*: the file is written, whether or not the load resumes an earlier one, so that every
+//!   load can be resumed.
+//! - *Upon a record that was stored*: the offset advances if no earlier record is outstanding.
+//! - *Upon a record that failed*: the offset never passes that record, so that the next run puts it again.
+//! - *Upon saving*: the file is written under another name and renamed, so a killed load leaves an old offset, never a
+//!   torn one.
 //! - *Upon the end of a load without failures*: the file is removed.
 
 use std::collections::VecDeque;

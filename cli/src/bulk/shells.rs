@@ -1,5 +1,7 @@
-//! Files that hold no records as they are: archives, snapshots, and what the shells of databases print for people.
-//! Padding and line breaks make the values of such output ambiguous. A refusal names the format, and what to do.
+//! Recognises files that `quorate load` cannot read: archives, snapshots, and the tables that database shells print for
+//! people.
+//!
+//! Padding and line breaks make the values of such tables ambiguous. A refusal names the format, and says what to do.
 
 use super::objects::Fields;
 

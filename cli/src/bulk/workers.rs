@@ -12,10 +12,10 @@
 //! for a batch.
 //!
 //! **Invariants**
-//! - At most one batch per worker is at work, and one waits: a slow cluster slows the reading, not the memory. No key
-//!   is twice in a batch.
-//! - Once the work is cancelled, records that are not at work yet are dropped; those at work end and are told. Nothing
-//!   is cut off half done, because of a put that is cut off nobody can say whether it was applied.
+//! - At most one batch per worker is at work, and one waits. So a slow cluster slows the reading, and memory does not
+//!   grow. No key is twice in a batch.
+//! - Once the work is cancelled, records that are not at work yet are dropped; those at work are finished and reported.
+//!   No put is interrupted, because its outcome would be unknown.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::iter::from_fn;

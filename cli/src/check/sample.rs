@@ -1,8 +1,9 @@
-//! `quorate check FILE --sample N`: a history to try the checker on, as large as one likes.
+//! `quorate check FILE --sample N`: generates a history of any size, to try the checker on.
 //!
 //! Sixteen processes do overlapping operations on some keys: half reads, and writes and cas, of which one in fifty has
 //! an unknown outcome. Each takes effect at a moment of its own between its call and its return, so that the history is
-//! linearizable. With `--stale` one read in its middle shows the value before the one that everybody else sees.
+//! linearizable. With `--stale` one read in the middle of the history shows the previous value in place of the current
+//! one.
 
 use std::fs::OpenOptions;
 use std::io::{self, BufWriter};

@@ -1,4 +1,5 @@
-//! `quorate compare --run`: runs a user's command once for each level, and says what each group of its keys needs.
+//! `quorate compare --run`: runs a user's command once for each level, and says which level each group of its keys
+//! needs.
 //!
 //! - *Upon a command that fails or hangs at some levels*: that is a result, and the comparison goes on.
 //! - *Upon a command that passes at no level*: the report is written, and the exit code is 1.

@@ -1,4 +1,7 @@
-//! The prompt's commands that decide when a write arrives: `lose`, `hold`, `held`, `release` and `sync`.
+//! The prompt's commands that control when a write arrives.
+//!
+//! `lose` drops the answer to the next write, and `hold` delays that write until `release`. `held` waits until a write
+//! is held, and `sync` until every running node has all acknowledged writes.
 
 use std::time::Duration;
 

@@ -2,8 +2,9 @@
 //!
 //! - *Upon a lock that somebody else holds*: wait; with `--wait`, not longer than that, then exit 4.
 //! - *While the command runs*: renew the lock. The command finds its fencing token in `QUORATE_FENCE`.
-//! - *Upon a lock that cannot be renewed*: ask the command to end while a third of the time is left, and kill it when
-//!   that is over. A command that does not hear this, because all of this stands still, is what fencing tokens are for.
+//! - *Upon a lock that cannot be renewed*: ask the command to end while a third of the lease is left, and kill it when
+//!   the lease is over. If this process is paused itself it can do neither, and only the fencing token protects the
+//!   data.
 //! - *Upon a signal*: pass it on. The lock is released when the command has ended.
 //! - *Upon SIGKILL*: a second process, which stands between this one and the command, stops the command.
 

@@ -1,6 +1,7 @@
 //! `get`, `put`, `del`, `siblings`, `cas`, `incr`, `expire`, `persist`, `ttl`, `outcome`: one request about one key.
-//! Many keys at once: `batch.rs`, `scan.rs`. Whenever they change: `watch.rs`, `feed.rs`. A command
-//! that runs while it holds a lock: `lock.rs`. Several keys, all or none: `transaction.rs`. A log: `log.rs`.
+//!
+//! Many keys at once: `batch.rs`, `scan.rs`. Whenever they change: `watch.rs`, `feed.rs`. A command that runs while it
+//! holds a lock: `lock.rs`. Several keys, all or none: `transaction.rs`. A log: `log.rs`.
 //!
 //! - *Upon a wrong key, value, level, context or session*: exit 2, and nothing was sent.
 //! - *Upon a key without a value*: exit 3.
@@ -8,10 +9,10 @@
 //!   As raw bytes they could not be told apart: none is printed then, and it is a failure.
 //! - *Upon a cas that found something else*: exit 4; what was there is printed.
 //! - *Upon too few replicas*: exit 6 if nothing was applied, 7 if that is not known.
-//! - *Upon an unknown outcome of a write*: the error shows the command that goes on with it, under its operation id,
-//!   and the one that settles it.
-//! - *Upon an answer that cannot be printed, or after which the session cannot be kept*: what was done is told on
-//!   stderr, then that; exit 1.
+//! - *Upon an unknown outcome of a write*: the error shows the command that retries the write under its operation id,
+//!   and the command that settles it.
+//! - *Upon an answer that cannot be printed, or a session that cannot be saved*: say on stderr what was done, and then
+//!   what has failed; exit 1.
 //!
 //! A session (`--session FILE`) is read from its file before the request and written back after an answer, so that a
 //! script of single commands reads its own writes. Two commands that use one file at the same time are two sessions, of

@@ -1,8 +1,8 @@
 //! `scan`, `keys`, `count`: many keys, in byte order.
 //!
-//! - *Upon a limit, a prefix or a key that cannot be*: exit 2, and nothing was sent.
+//! - *Upon an invalid limit, prefix or key*: exit 2, and nothing was sent.
 //! - *Upon a key that cannot be read*: say so and go on; the command fails in the end.
-//! - *Upon keys that cannot be found out*: stop. What was printed is complete up to its last key.
+//! - *Upon keys that cannot be listed*: stop. What was printed is complete up to its last key.
 //! - *Upon a limit that leaves keys out, and upon a failure*: say on stderr how to go on.
 
 use std::io::{self, BufWriter, IsTerminal, Write};

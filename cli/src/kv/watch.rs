@@ -1,9 +1,9 @@
 //! `watch`: prints what keys hold whenever that changes.
 //!
-//! - *Upon a change*: print the key and its values at once; of a deleted key it alone.
+//! - *Upon a change*: print the key and its values at once. For a deleted key, print only the key.
 //! - *Upon changes in between that were skipped*: say on stderr how many.
 //! - *Upon broken connections and nodes that die*: go on, and print nothing twice.
-//! - *Upon a signal*: end well. There is no other end, unless `--once` or `--changes` names one.
+//! - *Upon a signal*: exit with success. Otherwise the watch runs for ever, unless `--once` or `--changes` limits it.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! The log of a node, as text or JSON. All that the node says goes through [`quorate_server::log`], which never waits
 //! for stderr.
 //!
-//! `RUST_LOG` wins over `log.filter`; under both lies `tarpc=off`, because tarpc opens a span for every call.
+//! `RUST_LOG` overrides `log.filter`. Either is added to the base filter `tarpc=off`, because tarpc opens a span for
+//! every call.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Display;

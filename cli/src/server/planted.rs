@@ -3,8 +3,8 @@
 //! **Promise.** Only a binary built with the feature `planted-bugs` has the option; any other binary rejects it as
 //! unknown. A node that was started with `--bug` says so in its log and its status.
 //!
-//! - *Upon a bug of a core that nodes drive*: the node has it, in all that it coordinates and stores.
-//! - *Upon any other bug of the catalogue*: refused by name. Those are bugs of clients.
+//! - *Upon a bug in protocol code that nodes run*: the node has the bug, in all that it coordinates and stores.
+//! - *Upon any other bug of the catalogue*: refuse it by name. Those are bugs of clients.
 
 use clap::Args;
 use quorate_protocol::Defect;

@@ -1,10 +1,11 @@
-//! `quorate sim`: whole clusters under virtual time, network, disk and faults, each from one seed, and what came of
-//! them.
+//! `quorate sim`: runs whole clusters on virtual time, network and disk, with faults, each from one seed, and reports
+//! the results.
 //!
 //! - `sim --seeds N`: runs N seeds in parallel, adds them up, stops at the first violation (`campaign.rs`).
-//! - ... upon a violation: makes the run small, writes it down, prints the command that repeats it (`failure.rs`).
-//! - `sim --seed S`: runs one seed and tells what happened (`replay.rs`).
-//! - `sim --bug NAME` of a bug that chance comes to too seldom: plays the script that shows it, if no seed does
+//! - ... upon a violation: shrinks the run, writes it to a directory, and prints the command that repeats it
+//!   (`failure.rs`).
+//! - `sim --seed S`: runs one seed and reports what happened (`replay.rs`).
+//! - `sim --bug NAME` for a bug that random runs find too seldom: plays the script that shows it, if no seed does
 //!   (`story.rs`).
 //! - `sim --catalogue FILE`: searches for every planted bug and writes how soon each is found (`catalogue.rs`).
 //!
@@ -14,7 +15,7 @@
 //! - Of the seeds of a campaign the lowest that fails is reported, however many run at a time.
 //! - A campaign of [`ENOUGH_SEEDS`] seeds in which a branch was never taken, or a kind of fault never seen, is no pass:
 //!   exit 9.
-//! - A violation that is an assertion of the protocol is told as one, and not by the panic of a thread (`quiet.rs`).
+//! - A failed assertion of the protocol is reported as a violation, not as the panic of a thread (`quiet.rs`).
 
 mod campaign;
 mod catalogue;

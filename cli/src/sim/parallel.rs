@@ -1,7 +1,7 @@
 //! Parallel map: runs one function for many numbers, on several threads.
 //!
-//! Numbers are handed out in order, and one that was handed out is finished. So whoever stops at a number knows all
-//! that came of the lower ones.
+//! Numbers are handed out in order, and each number that was handed out is finished. So a caller that stops at one
+//! number has the results of all lower numbers.
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,8 +1,8 @@
-//! Simulating without the noise of panics.
+//! A panic hook that stays silent during a simulated run.
 //!
 //! An assertion of the protocol that fails in a simulated node ends the run, which becomes a violation with the
-//! assertion's text. By then the process's panic hook has printed the panic as if a thread had died. Here the hook is
-//! silent while the thread simulates; any other panic is printed as usual.
+//! assertion's text. The default hook would also print the panic, as if a thread had died. This hook is silent while
+//! the thread simulates; any other panic is printed as usual.
 
 use std::cell::Cell;
 use std::panic;

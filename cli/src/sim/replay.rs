@@ -1,4 +1,4 @@
-//! `quorate sim --seed S`: one run, told.
+//! `quorate sim --seed S`: runs one seed, and prints what happened and the verdict.
 
 use std::fmt::Write as _;
 

@@ -1,7 +1,7 @@
-//! Lines of text that are drawn on, cell by cell, each with its colour.
+//! A text canvas: a grid of characters, each with its colour.
 //!
-//! Whether colours are seen is not decided here: they are left out where the output is no terminal or nobody wants them
-//! ([`crate::output`]).
+//! [`crate::output`] decides whether the colours are printed. It leaves them out if the output is no terminal, or the
+//! user has turned them off.
 
 use std::fmt::{self, Write as _};
 

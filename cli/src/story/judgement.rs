@@ -1,7 +1,8 @@
-//! A run put before the checker: as a history, as the measures of its level, and against what the story says of it.
+//! Checks a story's run: passes the run to the checker as a history, and compares the result with what the story
+//! expects.
 //!
-//! **Promise.** Nothing is judged here. Whether a read was stale, an update lost, or everything linearizable is what
-//! [`mod@quorate_checker::measure`] says of the history; what a single operation was answered, the record says itself.
+//! **Promise.** This module has no checks of its own. [`mod@quorate_checker::measure`] says whether a read was stale,
+//! an update was lost, or the history is linearizable. The run's record gives the answer to each single operation.
 
 use quorate_checker::history::{History, Nanos};
 use quorate_checker::measure::report::{self, Fault, Window};

@@ -1,4 +1,4 @@
-//! A run drawn over time, to scale.
+//! Draws a story's run on a time axis in the terminal, to scale.
 //!
 //! ```text
 //!          ms 0         200       400       600       800
@@ -9,10 +9,10 @@
 //! n1>n2 lost  ######
 //! ```
 //!
-//! A lane for each client: from call to answer, what it did, and the replicas that had answered it. Open at the right:
-//! its client never learnt how it ended. A line for each replica: what it holds, from the moment somebody saw it. A
-//! line for each fault. The read that the checker objects to has a sign, and an arrow to the write that it should have
-//! shown.
+//! Each client has a lane. A bar runs from an operation's call to its answer, and names the operation and the replicas
+//! that answered. A bar that is open at the right has an unknown outcome. Each replica has a line with its values, from
+//! the moment at which they were first seen. Each fault has a line too. A read that the checker objects to has a sign,
+//! and an arrow to the write that it should have shown.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! What is said beside the drawings: what was to be seen, why, what helps, and where to read on.
+//! The explanations beside a story's drawings: what happened, why, what helps, and where to read more.
 //!
-//! The words are printed below a run that came out as told; one that did not is never explained away.
+//! They are printed only below a run that had the expected result.
 
 use quorate_checker::Overall;
 use quorate_checker::measure::report::{self, PromiseVerdict};

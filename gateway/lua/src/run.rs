@@ -1,7 +1,7 @@
-//! The state of one run, its limits, and its errors.
+//! The state of one run of a script, its limits, and its errors.
 //!
-//! A [`Stop`] is raised as an error, and remembered. Whatever catches an error passes it to [`caught`], which raises a
-//! stop again.
+//! A [`Stop`] ends the script, and the script must not be able to catch it. So a stop is raised as a Lua error, and
+//! also remembered. All code that catches an error passes the error to [`caught`], which raises a stop again.
 
 use std::fmt::Display;
 

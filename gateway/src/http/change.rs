@@ -1,4 +1,6 @@
-//! Linearizable changes of one key that no Redis command makes exactly once, and the reading of logs.
+//! Endpoints for atomic changes of one key, such as `append`, `expire` and `push`, and for reading logs.
+//!
+//! The changes are linearizable. They have an endpoint of their own because no Redis command makes them exactly once.
 
 use std::time::Duration;
 

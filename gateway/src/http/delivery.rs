@@ -3,8 +3,9 @@
 //! **Promise.** Of all copies of a request with `Quorate-Delivery`, at most one runs, whichever nodes they reach and
 //! however late. Each copy gets the answer of the one that ran, or the outcome *unknown*.
 //!
-//! A client gets a *ticket* from one process, the *addressee*. The header is `TICKET.SLOT.SEQUENCE`. A slot has one
-//! request at a time, so the addressee remembers only the last request of each slot.
+//! A client first gets a *ticket* from one node's process, the *addressee*, which alone may run requests with that
+//! ticket. The header is `TICKET.SLOT.SEQUENCE`. A slot has one request at a time, so the addressee remembers only the
+//! last request of each slot.
 //!
 //! **Rules.**
 //! - *Upon a request for another node*: run nothing, and answer *misdirected*.

@@ -1,4 +1,5 @@
-//! The causal barrier of a session.
+//! The endpoint that runs a session's causal barrier. A client that reads a later write then also sees all that the
+//! session had written or read.
 
 use axum::http::StatusCode;
 

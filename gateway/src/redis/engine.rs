@@ -1,8 +1,9 @@
-//! The engine: what the connections of a node share. It knows no command.
+//! The transaction engine of the Redis gateway, with the other state that a node's connections share. It knows no
+//! command.
 //!
 //! There is one way to read, change and commit: [`Caller::transact`] puts a function into a [`queue`]. The queue runs
-//! the function on the [`Cell`]s of a [`Workspace`] and commits. After a conflict the queue takes a [lock](locks) and
-//! runs the function again.
+//! the function on a [`Workspace`], which has an in-memory copy of each key, a [`Cell`]. It then commits the changed
+//! cells. After a conflict the queue takes a [lock](locks) and runs the function again.
 
 mod cache;
 mod caller;

@@ -1,8 +1,10 @@
-//! Format detection for JSON: what surrounds the objects, and whether they are records, rows or an export.
+//! Format detection for JSON: finds where in a file the objects are, and whether they are Quorate's records, plain rows
+//! or another store's export.
 //!
-//! - *Upon a first object that has the field of `--key-column`*: the objects follow each other.
-//! - *Upon a first object with an array `kvs` or `Items` whose objects are of an export*: the file is pages of one.
-//! - *Upon one object without the key*: its only array of objects holds the rows.
+//! - *Upon a first object that has the field of `--key-column`*: the file is a sequence of rows.
+//! - *Upon a first object with an array `kvs` or `Items` whose objects are of an export*: the file is a sequence of
+//!   pages of that export.
+//! - *Upon a single object without the key's field*: its only array of objects holds the rows.
 //! - *Upon objects of an export*: they are decoded, unless `--key-column` names a field of the encoded object, such as
 //!   `id.S`.
 

@@ -1,8 +1,9 @@
-//! The report on a program: for each group of keys, what it has met at each level, and what it needs.
+//! The report of `quorate compare --run`: for each group of a program's keys, the anomalies at each level, and the
+//! level that the group needs.
 //!
-//! A group needs the first level at which it has met no stale read, exposed change, siblings or lost update. A level
-//! does not count if the program never came to read the group there, or if the command failed there although it had
-//! passed at a weaker level.
+//! A group needs the first level at which it has met no stale read, siblings, lost update or *exposed* change: a
+//! linearizable change that could miss an earlier weak write. A level does not count if the program never came to read
+//! the group there, or if the command failed there although it had passed at a weaker level.
 
 use std::collections::BTreeSet;
 use std::fmt;

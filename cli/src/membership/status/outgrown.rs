@@ -1,4 +1,5 @@
-//! The warnings of `status` for nodes that fill unevenly: for want of partitions, or in a zone that is too small.
+//! The warnings of `quorate status` for nodes that get more than their share of the keys, because the cluster has too
+//! few partitions or their zone has too few nodes.
 
 use std::collections::BTreeMap;
 

@@ -3,13 +3,16 @@
 //! **Promise.** That of Redis: a key that is there from the first `SCAN` to the last is returned, perhaps more than
 //! once, and the scan ends. This holds whichever nodes the calls go to.
 //!
-//! A cursor is a number, too short for a key. So a scan goes through the partitions, as many at a time as have the keys
-//! of one call, and the low bits of the cursor name the first of them. If a call ends within those partitions, the node
-//! remembers the last key under the whole number. A node that does not know the number begins the first partition
-//! again, in the order of the keys' hashes. A hash fits into the cursor, so every node can go on from there. Each such
-//! call reads all keys of the partition; for a partition of a usual size one call is enough.
+//! A Redis cursor is a number, too short to hold a key. So a scan goes through the partitions. Each call takes as many
+//! partitions as are needed for its keys, and the low bits of the cursor name the first of them. If a call ends within
+//! those partitions, the node remembers the last key under the whole cursor.
 //!
-//! A pattern that begins with a prefix may have no more keys than one call returns. One ordered scan finds that out.
+//! A node that does not know the cursor begins the first of those partitions again, in the order of the keys' hashes. A
+//! hash fits into the cursor, so every node can go on from there. Each such call reads all keys of the partition; for a
+//! partition of a usual size one call is enough.
+//!
+//! If a pattern begins with a literal prefix, one ordered scan first checks whether all keys with that prefix fit into
+//! one call.
 //!
 //! Within a transaction these commands list whole partitions, which the transaction's commit checks.
 

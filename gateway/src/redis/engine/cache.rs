@@ -1,4 +1,5 @@
-//! A cache in two generations. When the young one is full, the entries that only the old one has are dropped.
+//! A bounded cache with two generations. New entries go into the young generation. When that is full, it becomes the
+//! old generation, and the previous old one is dropped.
 
 use std::collections::HashMap;
 use std::hash::Hash;

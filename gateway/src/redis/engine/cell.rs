@@ -3,7 +3,8 @@
 //! Each command is written once, as a pure function of a [`Cell`]. The cell records whether the function read it and
 //! whether it wrote it. That decides which request the command needs.
 //!
-//! For a paged collection the cell holds only the kind and the expiry, and asks its [`Trial`] for the rest.
+//! A large collection is stored in pages. Its cell holds only the kind and the expiry, and gets entries through a
+//! [`Trial`].
 
 pub(crate) mod changes;
 mod list_diff;

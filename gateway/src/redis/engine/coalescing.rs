@@ -8,7 +8,7 @@
 //! - *Otherwise* it waits. All waiters share the next request, which carries the last write or the sum of additions.
 //! - *Upon the end of a request that many have shared*: wait briefly for their clients' next commands. A request's
 //!   syncs and messages cost as much as dozens of commands.
-//! - Additions and subtractions do not share one. So no command would have overflowed unless their sum does.
+//! - An addition and a subtraction never share a request. So no command would have overflowed unless their sum does.
 //! - *Upon a failure*: all its commands fail. If the outcome is unknown, all report the same operation id.
 //! - Nothing is shared under a quota, which counts requests.
 

@@ -1,11 +1,13 @@
 //! Group commit: transactions that share keys wait in one queue, and commit together.
 //!
-//! **Promise.** Each is strictly serializable, and applied at most once.
+//! **Promise.** Each transaction is strictly serializable, and applied at most once.
 //!
 //! **Rules.**
-//! - *Upon a transaction*: it joins a queue of its login that has one of its declared keys, or else begins one.
-//!   But it follows an unanswered one of its connection into that queue, so that a pipeline keeps its order.
-//! - *An update* shares its queue only with the updates of its key. Their commit is a compare-and-set.
+//! - *Upon a transaction*: it joins a queue of its login that has one of its declared keys, or else begins a queue. But
+//!   if its connection has an unanswered transaction, it joins that transaction's queue, so that a pipeline keeps its
+//!   order.
+//! - *An update*, which reads and writes a single key, shares its queue only with the updates of its key. Their commit
+//!   is a compare-and-set.
 //! - *A group* runs the first transactions of a queue, one after the other, in one [workspace](super::workspace).
 //! - *Upon a first run that is refused, or has a conflict in a read or an update*: it may have read stale versions.
 //!   Run again.
@@ -15,7 +17,8 @@
 //! - *Upon an unavailable key* in a [separable](is_separable) group: nothing was applied. Run the first transaction
 //!   alone, so that only the transactions of that key fail.
 //! - *Upon any other failure*: the whole group fails. It is not run again, because the outcome may be unknown.
-//! - *After a commit*: wait briefly for its clients. Otherwise they fall into two groups, which take turns.
+//! - *After a commit*: wait briefly for the next transactions of the clients just answered. Otherwise the clients split
+//!   into two groups, which commit in turn.
 //! - A transaction whose caller has left before the commit is not applied.
 
 use std::collections::BTreeSet;

@@ -3,13 +3,14 @@
 //!
 //! **Promise.** Each attempt is a transaction. No command goes on waiting while its key has an entry for it.
 //!
-//! **Rules.**
+//! **Rules.** A waiting command is *parked*. A *round* tries the parked commands of one key again.
 //! - *Upon a command*: join the queues, let the rounds under way end, and make the first attempt. If that finds
 //!   nothing, park. A change since the command joined starts a round.
-//! - *Upon a first attempt that finds an entry where older commands are parked*: leave it, start a round, begin again.
-//! - *Upon a change*, which the [`watches`] tell: run a round. It tries the parked commands of the key, the oldest
+//! - *Upon a first attempt that finds an entry where older commands are parked*: leave the entry to them, start a
+//!   round, and begin again.
+//! - *Upon a change*, which the [`watches`] report: run a round. It tries the parked commands of the key, the oldest
 //!   first, in batches that double. It stops at the first pop that finds nothing. Every `XREAD` is tried.
-//! - *Upon an attempt that the cluster has not served*: repeat the round. After [`FAILING_MAX`], tell the error.
+//! - *Upon an attempt that the cluster has not served*: repeat the round. After [`FAILING_MAX`], return the error.
 //! - *Upon the time-out*: wait for the attempt under way, because its commit may take an entry.
 //! - *Upon a client that leaves*: drop its attempt. Nothing is applied unless the commit has begun.
 //!

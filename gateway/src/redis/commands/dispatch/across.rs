@@ -1,4 +1,5 @@
-//! Commands across keys: each is a function of a workspace, and so atomic at every level.
+//! Commands across keys. Each runs as a transaction on a `Workspace`, the gateway's working copy of its keys, and so is
+//! atomic at every level.
 
 use std::sync::Arc;
 use std::time::Duration;

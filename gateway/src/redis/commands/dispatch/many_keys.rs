@@ -1,11 +1,11 @@
 //! Commands that do the same to each of several keys: `MSET`, `MGET`, `DEL` and `EXISTS`.
 //!
 //! **Promise.** At `linearizable` each is atomic, with as many keys as a command can name. There is one exception: a
-//! full disk may take deletes but no votes.
+//! full disk may accept single deletes, but not the votes of a transaction.
 //!
-//! A command that only reads first tries one read of all its keys. Otherwise a command with few keys shares a
-//! workspace with other transactions. A command with more keys needs no workspace: its writes are blind, and its reads
-//! keep only their replies.
+//! A command that only reads first tries one read of all its keys. Otherwise a command with few keys runs as a
+//! transaction in a shared `Workspace`, the gateway's working copy of the keys. A command with more keys needs no
+//! workspace: its writes are blind, and its reads keep only their replies.
 
 use std::collections::BTreeSet;
 use std::pin::pin;

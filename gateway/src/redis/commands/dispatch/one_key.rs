@@ -1,4 +1,5 @@
-//! Key commands: each runs as a read, as a write, or linearizably if it is both.
+//! Commands on one key. A command that only reads or only writes runs at the connection's level. A command that reads
+//! and then writes runs linearizably, unless its changes merge.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Write coalescing: turns the commands that have changed a collection into the few that one operation may have.
+//! Write coalescing: reduces the commands that a transaction has run on a collection to a few with the same effect, so
+//! that they fit into one operation.
 //!
 //! The operation checks the token of the version on which the commands ran. So only their net effect matters. Changes
 //! that do not fit even then are left to a bulk transaction.

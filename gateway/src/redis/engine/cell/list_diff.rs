@@ -1,4 +1,5 @@
-//! The net effect of commands on a list, of which only the length is known.
+//! Write coalescing for lists: computes the net effect of several commands, from the list's old length and without its
+//! entries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;

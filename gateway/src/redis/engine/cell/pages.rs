@@ -1,6 +1,7 @@
-//! How a workspace works on a collection whose entries lie in pages.
+//! A transaction's private copy of a large collection, whose entries are stored in pages.
 //!
-//! The node keeps a private copy of the version that the workspace has read, and takes each step on it at once.
+//! The node keeps the copy, of the version that the transaction has read. Each query or command of the transaction runs
+//! on that copy at once.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,8 +1,12 @@
-//! Trials: how a command gets at the entries of a collection that lie in pages.
+//! Trials: how a Redis command uses a large collection, whose entries are stored in pages and are not in the gateway's
+//! memory.
 //!
-//! In a workspace, each query or command is a step on a [`PagedCopy`], and is answered at once. A command that only
-//! [peeks](peek) runs twice: the first run notes its steps and guesses their answers, a node takes all the steps in one
-//! request, and the second run gets the node's answers.
+//! The command asks for *steps*: queries, and changes that only its later steps see. In a transaction, each step runs
+//! at once on a [`PagedCopy`].
+//!
+//! A command that only [peeks](peek) needs no transaction, since none of its steps depends on another. It runs twice.
+//! The first run notes the steps and guesses their answers. A node then answers all steps in one request, and the
+//! second run gets the node's answers.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
