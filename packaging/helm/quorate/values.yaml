@@ -23,8 +23,8 @@ storage:
   # Default: the default class of the Kubernetes cluster.
   className: ""
 
-# Keys of docs/reference/configuration.toml, by section: {store: {block_cache: 1 GiB}, bucket: [{name: carts}]}. A change
-# restarts the pods, one at a time. The default of cluster.id is NAME.NAMESPACE.
+# Keys of docs/reference/configuration.toml, by section: {store: {block_cache: 1 GiB}, bucket: [{name: carts}]}. A
+# change restarts the pods, one at a time. The default of cluster.id is NAME.NAMESPACE.
 config: {}
 
 # Whether pods must be on different machines and evenly in zones ("required"), or only should ("preferred").

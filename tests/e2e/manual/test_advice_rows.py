@@ -1,4 +1,4 @@
-"""Each row of `errors.md` and `rare-errors.md` has a test that follows its advice, or a reason here why it has none.
+"""Each row of `errors.md` and `plain_errors.py` has a test that follows its advice, or a reason here why it has none.
 
 A file `test_advice*.py` follows a row if it has one of the row's names as a string, letter for letter. The names are
 the row's quotations, or such as `exit 4`, `-NOAUTH` and `HTTP 409`.
@@ -8,6 +8,7 @@ import ast
 import re
 from pathlib import Path
 
+import plain_errors
 from pages import ROOT, read
 
 FINALISES = "tests/e2e/redis/test_default_level.py::test_an_open_connection_is_linearizable_after_finalising"
@@ -161,8 +162,8 @@ LISTED = {*ELSEWHERE, *CURE_ONLY, *NO_ADVICE}
 
 def rows():
     """The names and the last cell of each row of each table."""
-    pages = read("errors.md") + read("rare-errors.md")
-    for heading, table in re.findall(r"^\| (.*?) \|.*\n\|---.*\n((?:\|.*\n)+)", pages, re.M):
+    yield from ((set(names), "what the message says") for names in plain_errors.ROWS)
+    for heading, table in re.findall(r"^\| (.*?) \|.*\n\|---.*\n((?:\|.*\n)+)", read("errors.md"), re.M):
         prefix = {"code": "exit ", "first word": "-", "status": "HTTP "}.get(heading, "")
         for row in table.splitlines():
             _, first, *_, cure, _ = map(str.strip, row.split("|"))

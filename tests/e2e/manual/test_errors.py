@@ -1,8 +1,9 @@
-"""`errors.md` and `rare-errors.md` name every error that a user can meet, and none that does not exist."""
+"""`errors.md` names every error whose message needs more words, and none that does not exist."""
 
 import re
 from http import HTTPStatus
 
+import plain_errors
 from pages import ROOT, read
 
 # The types whose messages users see, by file.
@@ -69,8 +70,7 @@ def messages(file, name):
 
 def first_column(heading):
     """The first cells of all tables whose first column has this heading."""
-    pages = read("errors.md") + read("rare-errors.md")
-    tables = re.findall(rf"^\| {heading} \|.*\n.*\n((?:\|.*\n)+)", pages, re.M)
+    tables = re.findall(rf"^\| {heading} \|.*\n.*\n((?:\|.*\n)+)", read("errors.md"), re.M)
     return [row.split("|")[1].strip() for table in tables for row in table.splitlines()]
 
 
@@ -83,12 +83,13 @@ def test_each_message_is_on_the_page():
     """A quotation stands for the message that it equals, or else for the only one that contains it."""
     said = {text for file, names in ERRORS.items() for name in names.split() for text in messages(file, name)}
     explained = set()
-    for quoted in re.findall(r"`(.*?)`", " ".join(first_column("the error says"))):
+    plain = [quoted for row in plain_errors.ROWS for quoted in row]
+    for quoted in re.findall(r"`(.*?)`", " ".join(first_column("the error says"))) + plain:
         meant = {quoted} & said or {text for text in said if quoted in text}
         assert len(meant) == 1, f"`{quoted}` must be part of one message, and is part of {meant or 'none'}"
         explained |= meant
     missing = sorted(said - explained - WRAPPERS)
-    assert not missing, "docs/reference/errors.md and docs/reference/rare-errors.md lack:\n" + "\n".join(missing)
+    assert not missing, "docs/reference/errors.md lacks:\n" + "\n".join(missing)
 
 
 def test_each_exit_code_is_on_the_page():
