@@ -1,4 +1,4 @@
-"""The tables of commands in `docs/manual/redis.md` tell the truth. With REWRITE=1 they are written anew."""
+"""The tables of `docs/reference/redis-commands.md` tell the truth. With REWRITE=1 they are written anew."""
 
 import os
 import re
@@ -9,7 +9,7 @@ from resp import Connection
 from script import Step, sections
 from test_redis_waiting import SCENES
 
-DOCS = Path(__file__).parents[3] / "docs/manual"
+DOCS = Path(__file__).parents[3] / "docs/reference"
 MARK = "<!-- The rest is generated: REWRITE=1 make test-e2e ARGS='-k pages' -->\n"
 SAME = "The same as in Redis."
 VERDICTS = ["same", "different", "added", "not there"]
@@ -39,7 +39,7 @@ def last_cells(name, theirs, ours):
 
 def tables(theirs, ours):
     for group, heading in HEADINGS.items():
-        yield f"\n### {heading}\n\n| command | compared with Redis | how |\n|---|---|---|\n"
+        yield f"\n## {heading}\n\n| command | compared with Redis | how |\n|---|---|---|\n"
         listed = {**theirs, **ours} if group in COMPLETE else ours
         rows = defaultdict(list)
         for name in sorted(name for name, docs in listed.items() if docs["group"] == group):
@@ -51,7 +51,7 @@ def tables(theirs, ours):
 def test_the_tables_of_commands_are_current(cluster, real_redis):
     # The page compares with Redis 7.0, also where a later one is installed.
     theirs = {name: docs for name, docs in commands(real_redis).items() if re.match(r"[1-6]\.|7\.0\.0", docs["since"])}
-    page = DOCS / "redis.md"
+    page = DOCS / "redis-commands.md"
     current = page.read_text().split(MARK)[0] + MARK + "".join(tables(theirs, commands(cluster.port())))
     if os.environ.get("REWRITE"):
         page.write_text(current)
