@@ -1,24 +1,40 @@
 // API: the node's OpenAPI description, with a curl line for each operation.
 
-import { json } from "./http.js";
+import { request } from "./http.js";
+import { live } from "./live.js";
 import { masthead, note, prose, table } from "./parts.js";
 
 export const title = "API";
 
+/** The examples of one address write before they read, and delete last. */
+const METHODS = ["put", "get", "post", "delete"];
+/** The last part of an operation id is its time. A key soon forgets old operations, so the examples get a new time. */
+const OPERATION_TIME = /(?<="[0-9a-f]{32}\.\d+\.\d+\.)\d+/g;
+/** With TLS, curl logs in by the same variables as the `quorate` command. */
+const LOGIN = '--cacert "$QUORATE_AUTHORITY" -u "$QUORATE_USER:$QUORATE_PASSWORD"';
+const ORDER = "Run the `curl` lines from the top down: the first one creates the bucket `orders`, whose feed later " +
+  "lines read. The lines change real data. Those under Faults need a test cluster, such as that of `quorate demo`.";
+
 let description = null;
 
 export async function refresh() {
-  description ??= await json("/openapi.json");
+  if (description) return;
+  const text = await (await request("/openapi.json")).text();
+  description = JSON.parse(text.replace(OPERATION_TIME, live.cluster.at_ms));
 }
 
 export function view() {
   if (!description) return masthead("HTTP API", "Asking the node.");
   const operations = Object.entries(description.paths).flatMap(([address, methods]) =>
-    Object.entries(methods).map(([method, it]) => ({ address, method: method.toUpperCase(), parameters: [], ...it })));
-  const groups = { Keys: [], Cluster: [], Faults: [], ...Object.groupBy(operations, ({ tags }) => tags[0]) };
+    Object.entries(methods)
+      .toSorted(([one], [other]) => METHODS.indexOf(one) - METHODS.indexOf(other))
+      .map(([method, it]) => ({ address, method: method.toUpperCase(), parameters: [], ...it })));
+  const byTag = Object.groupBy(operations, ({ tags }) => tags[0]);
+  const groups = { Buckets: [], Keys: [], Cluster: [], Node: [], Faults: [], ...byTag };
   const section = (name, entries) => html("section", {}, html("h2", {}, name), entries);
   return [
     masthead("HTTP API", description.info.description, html("a", { href: "/openapi.json" }, "openapi.json")),
+    note(ORDER),
     Object.entries(groups).map(([tag, group]) => section(tag, group.map(operationEntry))),
     section("Types", Object.entries(description.components.schemas).map(typeEntry)),
   ];
@@ -68,23 +84,33 @@ function typeName(schema) {
 function example(schema) {
   if (schema.$ref) return example(description.components.schemas[nameOf(schema)]);
   if ("example" in schema) return schema.example;
+  if (schema.oneOf) return example(schema.oneOf.find(({ type }) => type !== "null"));
   if (schema.items) return [example(schema.items)];
   if (!schema.properties) return { boolean: true, integer: 0 }[schema.type] ?? "hello";
   return Object.fromEntries(Object.entries(schema.properties).map(([name, field]) => [name, example(field)]));
 }
 
+const quoted = (text) => `'${text.replaceAll("'", "'\\''")}'`;
+
+/** A text that is optional, such as a cursor, cannot be made up, and is left out. */
+function curlBody({ content, required }) {
+  const json = content["application/json"];
+  if (json) return `--json ${quoted(JSON.stringify(json.example ?? example(json.schema)))}`;
+  return required && "-H 'Content-Type: text/plain' -d hello";
+}
+
 function curl({ method, address, parameters, requestBody, responses }) {
-  const quoted = (text) => `'${text.replaceAll("'", "'\\''")}'`;
   const value = (parameter) => parameter.example ?? example(parameter.schema);
   const filled = address.replace(/{(\w+)}/g, (_, name) => value(parameters.find((it) => it.name === name)));
   const isShown = (it) => it.in === "query" && (it.required || "example" in it);
   const query = parameters.filter(isShown).map((it) => `${it.name}=${value(it)}`);
-  const schema = requestBody?.content["application/json"]?.schema;
-  const body = schema ? `--json ${quoted(JSON.stringify(example(schema)))}` : "-H 'Content-Type: text/plain' -d hello";
+  const headers = parameters.filter((it) => it.in === "header" && it.required);
   return [
     responses[200]?.content?.["text/event-stream"] ? "curl -N" : "curl -i",
+    location.protocol === "https:" && LOGIN,
     method !== "GET" && `-X ${method}`,
     quoted(location.origin + filled + (query.length > 0 ? `?${query.join("&")}` : "")),
-    requestBody && body,
+    ...headers.map((it) => `-H ${quoted(`${it.name}: ${value(it)}`)}`),
+    requestBody && curlBody(requestBody),
   ].filter(Boolean).join(" ");
 }

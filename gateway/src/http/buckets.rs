@@ -29,6 +29,7 @@ struct BucketPath {
 /// The settings of a bucket. An existing bucket is compared only in those that are named.
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"level": "linearizable", "feed": "1h"}))]
 struct BucketSettings {
     /// The level of requests that name none, `quorum` by default.
     #[schema(value_type = Option<String>, example = "linearizable")]

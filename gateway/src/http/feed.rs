@@ -23,7 +23,7 @@ const WAIT_MS_MAX: u32 = 60_000;
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Wanted {
-    #[param(value_type = Option<String>, nullable = false, example = "default")]
+    #[param(value_type = Option<String>, nullable = false, example = "orders")]
     bucket: String,
     /// Only keys that begin so.
     #[param(value_type = Option<String>, nullable = false)]

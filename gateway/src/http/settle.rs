@@ -1,4 +1,5 @@
-//! Settling an unknown outcome.
+//! The endpoint that settles an unknown outcome: it says whether an operation was applied, and if not, makes sure that
+//! it never will be.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -19,6 +20,9 @@ use crate::idempotency::IdempotencyKey;
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({
+    "operation": "5f3c9a1e7b2d4c6f8a0b1c2d3e4f5a6b.0.1.1767225600000", "keys": [{"key": "order:7"}],
+}))]
 struct Unsettled {
     /// That of the 504, or the operation id that was sent as `Idempotency-Key`.
     operation: String,

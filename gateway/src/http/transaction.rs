@@ -31,6 +31,9 @@ const BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"operations": [
+    {"op": "incr", "key": "account:ann", "by": -10}, {"op": "incr", "key": "account:bob", "by": 10},
+]}))]
 pub(super) struct Transaction {
     #[serde(deserialize_with = "at_most::<_, _, OPERATIONS_MAX>")]
     #[schema(max_items = 2048)]
