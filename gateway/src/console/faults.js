@@ -14,7 +14,7 @@ export const title = "Faults";
 
 const TOOLS = {
   Cut: "Click a link to cut it, or a node to cut it off. Click again to mend it.",
-  Slow: `Click a link or a node to add ${network.DELAY_MS} ms each way. Click again to mend it.`,
+  Slow: `Click a link or a node to add ${network.DELAY_MS} ms each way. Click again to end the delay. A cut stays.`,
   Pause: `Click a node. It stands still for ${network.PAUSE_MS / 1000} seconds.`,
 };
 const state = { tool: "Cut", writer: null, linksOf: null };

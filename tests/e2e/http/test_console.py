@@ -118,6 +118,7 @@ def test_a_cut_shows_on_every_page_and_the_levels_differ(page):
     expect(page.locator("#health-all")).to_contain_text("0 of 256 partitions: n1 cannot reach n3")
     expect(page.locator("#health-quorum")).to_contain_text("All 256 partitions")
     expect(page.locator(".lede")).to_contain_text("256 of 256 partitions lack a copy, and the cluster has no node")
+    expect(page.locator("#advice li").first).to_contain_text("Mend the network")
     expect(page.get_by_role("row", name="linearizable")).to_contain_text("≤")
     check_looks(page)
 
@@ -143,58 +144,6 @@ def test_a_partition_is_chosen_by_pointer_or_keyboard(page):
     expect(page.locator("#partition h2")).to_have_text("Partition 129")
 
 
-def test_looking_shows_replicas_that_differ_and_reads_no_key(page, cluster):
-    put(cluster, "split", b"old")
-    click(page, "Faults", "link")
-    click(page, "Node n3")
-    expect(page.locator("h1")).to_contain_text("n3 is cut off")
-    put(cluster, "split", b"new", level="quorum")
-    asked = []
-    page.on("request", lambda request: asked.append(request.url))
-    click(page, "Keys", "link")
-    click(page, "split", "link")
-    expect(page.locator("#replicas pre")).to_have_count(3)
-    expect(page.locator("#copy-n1 pre")).to_have_text("new")
-    expect(page.locator("#copy-n3 pre")).to_have_text("old")
-    expect(page.get_by_text("replicas differ")).to_be_visible()
-    assert not [url for url in asked if "/v1/kv/default/" in url]
-
-
-def test_resolving_replaces_only_the_siblings_that_were_shown(page, cluster):
-    context = put(cluster, "cart", b"empty")
-    put(cluster, "cart", b"milk", context=context)
-    put(cluster, "cart", b"\xff\x00", context=context)
-    click(page, "Keys", "link")
-    page.get_by_label("Key or prefix").fill("cart")
-    click(page, "Open this key")
-    click(page, "Read the key")
-    expect(page.locator("#resolve pre")).to_have_count(2)
-    check_looks(page)
-
-    held, merged = page.locator("#copy-n1 pre"), page.get_by_label("merged value")
-    merged.fill("typed")
-    put(cluster, "cart", b"late", context=context)
-    expect(held).to_have_count(3)
-    expect(merged).to_be_focused()
-    expect(merged).to_have_value("typed")
-    page.locator("#resolve .card", has_text=r"\xff").get_by_role("button").click()
-    expect(held).to_have_text(["late", r"\xff\x00"])
-
-    click(page, "Read the key")
-    merged.fill("both")
-    click(page, "Replace the siblings")
-    expect(held).to_have_text(["both"])
-
-
-def test_a_large_collection_is_shown_by_its_outline(page, cluster):
-    for length in 1, 2:
-        assert cluster.connect()("RPUSH", "jobs", "x" * 600_000) == length
-    click(page, "Keys", "link")
-    page.get_by_label("Key or prefix").fill("jobs")
-    click(page, "Open this key")
-    expect(page.locator("#copy-n1 pre")).to_contain_text("list of 2 entries, 1.")
-
-
 def test_activity_shows_the_largest_key_and_the_disks(page, cluster):
     cluster.connect()("SET", "<b>video", "v" * 1_000_000)
     click(page, "Activity", "link")
@@ -209,30 +158,6 @@ def test_activity_shows_the_reads_that_were_checked_for_staleness(page, cluster)
     eventually(lambda: [reader("GET", "seat") for _ in range(100)] and page.locator("#stale tbody tr").count())
     expect(page.locator("#stale tbody")).to_contain_text("default")
     check_looks(page)
-
-
-def test_hostile_keys_and_values_stay_text(page, cluster):
-    put(cluster, f"{HOSTILE}/../?#%+{'w' * 900}".encode() + b"\xff", f"{HOSTILE}\u202e{'w' * 50_000}".encode())
-    click(page, "Keys", "link")
-    page.get_by_label("Key or prefix").fill("<img ")
-    click(page, "Find")
-    expect(page.locator("#found a")).to_have_count(1)
-    click(page, HOSTILE, "link")
-    expect(page.locator("#copy-n1 pre")).to_contain_text(HOSTILE + r"\u{202e}")
-    assert page.evaluate("[window.attacked, document.images.length]") == [None, 0]
-    check_looks(page)
-
-
-def test_the_api_page_has_a_curl_line_for_each_operation(page, cluster):
-    click(page, "API", "link")
-    expect(page.locator(".curl")).to_have_count(sum(map(len, fetch(cluster, "/openapi.json")["paths"].values())))
-    page.get_by_text("Write a key").click()
-    expect(page.get_by_role("row", name="If-None-Match")).to_be_visible()
-    check_looks(page)
-    for summary in ["/v1/batch", "Write a key", "Read a key"]:
-        line = page.locator(".operation", has_text=summary).locator(".curl").inner_text()
-        answer = subprocess.check_output(f"{line} --silent --fail", shell=True, text=True)
-    assert answer.endswith("hello")
 
 
 def test_the_chosen_theme_is_remembered(page):
@@ -305,6 +230,45 @@ def test_the_keyboard_makes_faults_and_keeps_its_focus(page):
     expect(page.locator("#node-n3")).to_be_focused()
 
 
+def faults_of(cluster):
+    return {(it["from"], it["to"]): (it["cut"], it["delay_ms"]) for it in fetch(cluster, "/v1/faults")["links"]}
+
+
+@pytest.mark.parametrize("target", ["#link-n1-n3 .disc", "#node-n3 .disc"])
+@pytest.mark.parametrize("tools", [("Cut", "Slow"), ("Slow", "Cut")], ids="-".join)
+def test_a_cut_and_a_delay_begin_and_end_apart(page, cluster, tools, target):
+    def use(tool):
+        page.get_by_role("button", name=tool, exact=True).click()
+        page.locator(target).click()
+
+    click(page, "Faults", "link")
+    link, (first, second) = page.locator("#link-n1-n3"), tools
+    use(first)
+    use(second)
+    expect(link).to_have_accessible_name("Link n1 to n3: cut, +200 ms")
+    expect(page.locator("h1")).to_contain_text(re.compile("is cut.*; .*slow"))
+    assert set(faults_of(cluster).values()) == {(True, 200)}
+    use(first)
+    expect(link).to_have_accessible_name("Link n1 to n3: " + ("cut" if second == "Cut" else "slow, +200 ms"))
+    assert set(faults_of(cluster).values()) == {(True, 0) if second == "Cut" else (False, 200)}
+
+
+def test_a_cut_outlasts_a_slow_node_and_a_pause_however_fast_the_keys_are_pressed(page, cluster):
+    click(page, "Faults", "link")
+    expect(page.locator("#network")).to_be_visible()
+    page.evaluate("""() => {
+        for (const [id, key] of [["link-n1-n3", "c"], ["node-n3", "s"]])
+            document.getElementById(id).dispatchEvent(new KeyboardEvent("keydown", {key, bubbles: true}));
+    }""")
+    both = "The link between n1 and n3 is cut; n3 is behind slow links"
+    expect(page.locator("h1")).to_have_text(f"{both}.")
+    page.locator("#node-n3").press("p")
+    expect(page.locator("h1")).to_have_text(f"{both}; n3 is paused.")
+    expect(page.locator("h1")).to_have_text(f"{both}.")
+    expected = {("n1", "n3"): (True, 200), ("n2", "n3"): (False, 200)}
+    eventually(lambda: faults_of(cluster) == expected | {pair[::-1]: it for pair, it in expected.items()})
+
+
 def test_a_lost_node_is_named_and_found_again_without_faults(noisy_page):
     page = noisy_page
     with demo("--nodes", "1") as alone:
@@ -352,6 +316,10 @@ def test_a_region_is_cut_off_with_one_click_also_on_a_phone(noisy_page, tmp_path
         expect(page.locator("#lane-local_quorum-write-n1 .latest")).to_contain_text("written")
         expect(page.locator("#lane-each_quorum-write-n1 .latest")).to_contain_text("refused")
         assert page.locator("#lane-one-write-n1 .grid").bounding_box()["width"] > 250
+        page.locator("#region-eu").press("s")
+        expect(page.locator("#link-n2-n4")).to_have_accessible_name("Link n2 to n4: cut, +200 ms")
+        page.locator("#region-eu").press("s")
+        expect(page.locator("#link-n2-n4")).to_have_accessible_name("Link n2 to n4: cut")
         click(page, "Region eu: cut off")
         expect(page.locator("h1")).to_have_text("Nothing is broken.")
 

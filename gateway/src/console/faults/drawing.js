@@ -57,7 +57,7 @@ function linkButton([node, peer], [from, to], wire) {
   const share = nodeNames().length === 4 && Math.hypot(from[0] + to[0], from[1] + to[1]) < 1 ? 0.34 : 0.5;
   const centre = from.map((start, axis) => round(start + (to[axis] - start) * share));
   const identity = { id: `link-${node}-${peer}`, "data-node": node, "data-peer": peer };
-  const remark = state === "slow" ? `+${delayMs} ms` : isOneWay && "one way";
+  const remark = [isOneWay && "one way", delayMs > 0 && `+${delayMs} ms`].filter(Boolean).join(", ");
   const name = `Link ${node} to ${peer}: ${state}${remark ? `, ${remark}` : ""}`;
   return svg("g", { ...BUTTON, ...identity, class: state, "aria-label": name },
     line(...from, ...to, { class: "target" }),
@@ -85,7 +85,7 @@ function nodeButton(member, [x, y]) {
 const disc = (r) => [svg("circle", { class: "focus", r: r + 5 }), svg("circle", { class: "disc", r })];
 
 function stateOf({ node, report }) {
-  if (isPaused(node)) return ["slow", "paused"];
+  if (isPaused(node)) return ["slow", allLinks(node, "cut") ? "paused, cut off" : "paused"];
   if (!report) return ["cut", "no answer"];
   if (allLinks(node, "cut")) return ["cut", "cut off"];
   if (!workload.stream) return ["working", ""];

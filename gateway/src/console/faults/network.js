@@ -7,6 +7,7 @@ import { markEvent } from "./workload.js";
 /** As long as the time between two writes of the workload, so that a replica behind the link always misses one. */
 export const DELAY_MS = 200;
 export const PAUSE_MS = 5000;
+const ENDINGS = { cut: "mend", slow: "speed up" };
 
 let links = [];
 /** When the pauses end that this page has asked for. */
@@ -16,12 +17,13 @@ let lastCall = Promise.resolve();
 export const isPaused = (node) => pausedUntil.get(node) > performance.now();
 export const pairs = () => nodeNames().flatMap((node, index, all) => all.slice(index + 1).map((peer) => [node, peer]));
 
-/** The link between two nodes. Its `state` is cut, slow or working: the worse of its two directions. */
+/** The link between two nodes, by its worse direction. It can be both `cut` and `slow`; its `state` is then cut. */
 export function between(node, peer) {
   const both = links.filter(({ from, to }) => (from === node && to === peer) || (from === peer && to === node));
   const cuts = both.filter(({ cut }) => cut).length;
   const delayMs = Math.max(0, ...both.map((link) => link.delay_ms));
-  return { state: cuts > 0 ? "cut" : delayMs > 0 ? "slow" : "working", isOneWay: cuts === 1, delayMs };
+  const [cut, slow] = [cuts > 0, delayMs > 0];
+  return { cut, slow, state: cut ? "cut" : slow ? "slow" : "working", isOneWay: cuts === 1, delayMs };
 }
 
 export const regionNames = () => [...new Set(live.cluster.nodes.flatMap(({ region }) => region ?? []))];
@@ -30,20 +32,22 @@ export const nodesIn = (region) => live.cluster.nodes.filter((it) => it.region =
 /** The links between these nodes and all others. */
 export const linksOut = (nodes) => pairs().filter(([node, peer]) => nodes.includes(node) !== nodes.includes(peer));
 
-/** Whether there are links, and all are in this state. */
-export const allAre = (chosen, state) => chosen.length > 0 && chosen.every((pair) => between(...pair).state === state);
+/** Whether there are links, and all have this fault: cut or slow. */
+export const allAre = (chosen, fault) => chosen.length > 0 && chosen.every((pair) => between(...pair)[fault]);
 
-export const allLinks = (node, state) => allAre(linksOut([node]), state);
+export const allLinks = (node, fault) => allAre(linksOut([node]), fault);
 
-/** Calls take turns, so that an old answer never replaces a new one. Gives the nodes that did not answer. */
-function call(options) {
-  const send = async () => {
-    const { links: told, silent } = await json("/v1/faults", options);
-    links = [...told, ...links.filter(({ from }) => silent.includes(from))];
-    return silent;
-  };
-  lastCall = lastCall.then(send, send);
+/** Calls take turns, so that an old answer never replaces a new one, and each change builds on the one before. */
+function inTurn(work) {
+  lastCall = lastCall.then(work, work);
   return lastCall;
+}
+
+/** Gives the nodes that did not answer. */
+async function call(options) {
+  const { links: told, silent } = await json("/v1/faults", options);
+  links = [...told, ...links.filter(({ from }) => silent.includes(from))];
+  return silent;
 }
 
 async function change(words, options) {
@@ -54,23 +58,28 @@ async function change(words, options) {
 
 /** Not during a pause: the call would wait for the paused node, and the user's next click behind it. */
 export async function refresh() {
-  if (live.cluster.faults_enabled && !nodeNames().some(isPaused)) await call();
+  if (live.cluster.faults_enabled && !nodeNames().some(isPaused)) await inTurn(() => call());
 }
 
-/** Puts one link, or all that leave a node or a region, into a state. Mends them if they are in it already. */
-export function toggle(state, { node, peer, region }) {
+/**
+ * Adds a fault to one link, or to all that leave a node or a region. Ends the fault if they all have it already.
+ * Their other fault stays.
+ */
+export function toggle(fault, { node, peer, region }) {
   const chosen = peer ? [[node, peer]] : linksOut(region ? nodesIn(region) : [node]);
-  const mends = allAre(chosen, state);
-  const body = chosen.flatMap((pair) => [pair, pair.toReversed()]).map(([from, to]) => {
-    if (state === "slow") return { from, to, delay_ms: mends ? 0 : DELAY_MS };
-    return { ...links.find((link) => link.from === from && link.to === to), from, to, cut: !mends };
+  return inTurn(() => {
+    const ends = allAre(chosen, fault);
+    const body = chosen.flatMap((pair) => [pair, pair.toReversed()]).map(([from, to]) => {
+      const link = links.find((it) => it.from === from && it.to === to) ?? { from, to };
+      return fault === "cut" ? { ...link, cut: !ends } : { ...link, delay_ms: ends ? 0 : link.delay_ms || DELAY_MS };
+    });
+    const options = { method: "PUT", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) };
+    return change(`${ends ? ENDINGS[fault] : fault} ${peer ? `${node}–${peer}` : region ?? node}`, options);
   });
-  const options = { method: "PUT", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) };
-  return change(`${mends ? "mend" : state} ${peer ? `${node}–${peer}` : region ?? node}`, options);
 }
 
 export function heal() {
-  return change("heal", { method: "DELETE" });
+  return inTurn(() => change("heal", { method: "DELETE" }));
 }
 
 export async function pause(node) {

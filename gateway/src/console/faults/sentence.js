@@ -29,17 +29,17 @@ export function cause() {
 
 const nodeClause = (nodes, words) => nodes.length > 0 && `${are(nodes)} ${words}`;
 
-function linkClauses(state, words) {
-  const regions = regionNames().filter((region) => allAre(linksOut(nodesIn(region)), state));
+function linkClauses(fault, words) {
+  const regions = regionNames().filter((region) => allAre(linksOut(nodesIn(region)), fault));
   const isNamedByRegion = (node) => regions.some((region) => nodesIn(region).join() === node);
-  const nodes = nodeNames().filter((node) => allLinks(node, state) && !isNamedByRegion(node));
+  const nodes = nodeNames().filter((node) => allLinks(node, fault) && !isNamedByRegion(node));
   const named = [...regions.map(nodesIn), ...nodes.map((node) => [node])].flatMap(linksOut).map(String);
-  const rest = pairs().filter((pair) => between(...pair).state === state && !named.includes(String(pair)));
+  const rest = pairs().filter((pair) => between(...pair)[fault] && !named.includes(String(pair)));
   const subject = rest.length === 1 ? `the link between ${listed(rest[0])} is` : `${rest.length} links are`;
   return [
     regions.length > 0 && `${regions.length === 1 ? "region" : "regions"} ${nodeClause(regions, words)}`,
     nodeClause(nodes, words),
-    rest.length > 0 && `${subject} ${state}`,
+    rest.length > 0 && `${subject} ${fault}`,
   ];
 }
 
