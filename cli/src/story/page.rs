@@ -6,6 +6,7 @@
 //! `page/story.html` is the template, `page/drawing.rs` draws a run, and `page/measures.rs` makes the JSON that the
 //! page carries for programs.
 
+mod answer;
 pub(crate) mod drawing;
 mod measures;
 
@@ -28,6 +29,7 @@ pub(super) fn render(story: Story, scenes: &[Scene]) -> String {
     let parts = [
         ("{{name}}", story.to_string()),
         ("{{question}}", escaped(words::question(story))),
+        ("{{answer}}", short_answer(story, scenes)),
         ("{{sentence}}", escaped(story.sentence())),
         ("{{scene}}", prose(words::words(story).scene)),
         ("{{levels}}", judged.iter().map(|judged| level(judged)).collect()),
@@ -53,6 +55,13 @@ fn level(judged: &Judged) -> String {
         if is_anomaly { " anomaly" } else { "" },
         escaped(&words::verdict(&judged.measured)),
     )
+}
+
+fn short_answer(story: Story, scenes: &[Scene]) -> String {
+    if scenes.iter().any(|scene| scene.failure().is_some()) {
+        return "This run did not come out as told. <a href=\"#lesson\">See why</a>.".to_owned();
+    }
+    prose(answer::of(story))
 }
 
 fn lesson(story: Story, scenes: &[Scene]) -> String {

@@ -55,6 +55,14 @@ def check_looks(page, address):
         assert [(rule["id"], node["html"]) for rule in violations for node in rule["nodes"]] == []
 
 
+def first_screen(page, address, selector):
+    """Returns the text of an element, all of which a phone must show without scrolling."""
+    page.set_viewport_size({"width": 390, "height": 600})
+    page.goto(address)
+    expect(page.locator(selector)).to_be_in_viewport(ratio=1)
+    return page.inner_text(selector)
+
+
 @pytest.mark.alone
 def test_the_page_of_a_story_tells_what_the_terminal_tells(page, tmp_path):
     """The page was once a comparison report, without the story's name, set-up or lesson."""
@@ -75,6 +83,7 @@ def test_the_page_of_a_story_tells_what_the_terminal_tells(page, tmp_path):
         assert words in told and words in shown, words
     expect(page.locator(".scene h2")).to_have_text(["At r2w2", "At quorum", "At linearizable"])
     expect(page.locator(".row.wrong")).to_contain_text("read 1, but missed W's write 2")
+    assert first_screen(page, path.as_uri(), "#answer").startswith("No. While a write is under way")
     check_looks(page, path.as_uri())
 
 
@@ -86,6 +95,7 @@ def test_the_report_on_a_program_begins_with_its_table_and_draws_a_stale_read(pa
     page.goto(address)
     expect(page.locator("#needs tbody tr").first).to_contain_text("<b>{{table}}:*1 of 1 read stale")
     expect(page.locator(".row.wrong")).to_have_text("read at one: nothing")
+    assert first_screen(page, address, "#answer") == "Keys <b>{{table}}:*: quorum"
     check_looks(page, address)
 
 
@@ -99,6 +109,19 @@ def test_a_report_begins_with_plain_answers_and_folds_the_rest(page, report):
     expect(page.locator("#kept")).to_be_visible()
     expect(page.locator("#latency .picture svg").first).to_be_visible()
     check_looks(page, report)
+
+
+def test_a_phone_shows_the_lesson_of_a_report_at_once(page, report):
+    assert "At linearizable, the store acted as a single copy." in first_screen(page, report, "#lesson")
+    lesson = page.evaluate("""() => {
+        const report = JSON.parse(document.getElementById("report").textContent);
+        const [one, quorum] = report.levels;
+        for (const level of report.levels) level.operations.all.refused = 1;
+        [one.staleness.reads.count, quorum.lost_writes.count, quorum.verdict] = [1, 1, "invalid"];
+        return lesson(report).textContent;
+    }""")
+    assert lesson.startswith("Reads were stale only at one.") and "quorum" not in lesson
+    assert lesson.endswith("Some requests failed at every level.")
 
 
 @pytest.mark.parametrize(

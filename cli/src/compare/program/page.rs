@@ -14,6 +14,9 @@ const TEMPLATE: &str = include_str!("page.html");
 /// The most groups of which a stale read is drawn.
 const DRAWINGS_MAX: usize = 5;
 
+/// The most groups that the answer at the top names.
+const ANSWERS_MAX: usize = 3;
+
 pub(super) fn render(report: &Report) -> String {
     let example = |keys| report.runs.iter().find_map(|run| run.groups.get(keys)?.example.as_ref());
     let examples = report.needs.iter().filter_map(|need| example(&need.keys)).take(DRAWINGS_MAX);
@@ -24,12 +27,29 @@ pub(super) fn render(report: &Report) -> String {
         "style" => STYLE.to_owned(),
         "script" => SCRIPT.to_owned(),
         "command" => escaped(&report.command),
+        "answer" => answer(report),
         "table" => table(&report.headings(), &report.rows()),
         "notes" => report.notes().into_iter().map(note).collect(),
         "examples" => examples.clone().map(drawn).collect(),
         _ => unreachable!("the template has no other part"),
     };
     TEMPLATE.split("{{").flat_map(|text| text.split("}}")).enumerate().map(part).collect()
+}
+
+/// The items of a list: the groups that need most. On a phone, the table's last column is out of sight.
+fn answer(report: &Report) -> String {
+    let need = |row: &Vec<String>| match &row[..] {
+        [keys, .., need] => Some(format!("Keys <code>{}</code>: <strong>{}</strong>", escaped(keys), escaped(need))),
+        _ => None,
+    };
+    let (rows, shown) = (report.rows(), report.needs.len().min(ANSWERS_MAX));
+    let failed = (!report.has_passed()).then(|| "The command failed at every level.".to_owned());
+    let rest = match report.needs.len() {
+        0 => Some("Unknown: the nodes saw no request for a key.".to_owned()),
+        all => (all > shown).then(|| "No other group of keys needs more.".to_owned()),
+    };
+    let items = failed.into_iter().chain(rows.iter().take(shown).filter_map(need)).chain(rest);
+    Vec::from_iter(items.map(|item| format!("<li>{item}</li>\n"))).concat()
 }
 
 fn drawn(read: &StaleRead) -> String {

@@ -37,12 +37,13 @@ fn scene(claims: Vec<Claim>) -> Scene {
 }
 
 #[test]
-fn the_page_of_every_story_has_its_question_its_scene_a_drawing_and_its_lesson_in_that_order() {
+fn the_page_of_every_story_has_its_question_its_answer_its_scene_a_drawing_and_its_lesson_in_that_order() {
     let scenes = [scene(Vec::new())];
     for story in Story::ALL {
         let (page, words) = (render(story, &scenes), words::words(story));
         let title = format!("<h1>{}</h1>", words::question(story));
-        let parts = [title, prose(words.scene), "class=\"drawing\"".to_owned(), prose(words.moral)];
+        let drawing = "class=\"drawing\"".to_owned();
+        let parts = [title, prose(answer::of(story)), prose(words.scene), drawing, prose(words.moral)];
         let positions = parts.map(|part| page.find(&part));
         assert!(positions[0].is_some() && positions.is_sorted(), "{story}: {positions:?}");
         assert!(!page.contains("{{") && !page.contains(" src="), "{story}");
@@ -60,4 +61,5 @@ fn an_operation_is_drawn_to_scale_and_a_stale_read_names_the_write_that_it_misse
 fn a_run_that_did_not_come_out_as_told_has_no_lesson() {
     let page = render(Story::StaleRead, &[scene(vec![Claim::Stale(false)])]);
     assert!(page.contains("did not come out as told") && !page.contains(&prose(words::words(Story::StaleRead).moral)));
+    assert!(!page.contains(&prose(answer::of(Story::StaleRead))));
 }

@@ -1,6 +1,6 @@
 // The answer for each level in plain words, and what linearizability cost. This is what a reader sees first.
-/* global html, shown, levelName, VERDICTS, count, duration, percent, plural, threeDigits */
-/* exported answersTable, priceSentence */
+/* global html, shown, levelName, VERDICTS, count, duration, listed, percent, plural, threeDigits */
+/* exported answersTable, lesson, priceSentence */
 "use strict";
 
 /**
@@ -131,6 +131,32 @@ function meaningOf(name, replicas) {
     ["linearizable", `${majority} agree on one order, by Paxos.`],
   ]);
   return meanings.get(name) ?? null;
+}
+
+/**
+ * What sets the levels apart, in sentences that fit the first screen of a phone. An invalid run teaches nothing.
+ * @param {Answers} report
+ */
+function lesson(report) {
+  const levels = report.levels.filter((level) => level.verdict !== "invalid");
+  const names = (/** @type {LevelReport[]} */ some) => listed(some.map((level) => level.name));
+  /** @type {(words: string, hasMet: (level: LevelReport) => boolean) => string | false} */
+  const sentence = (words, hasMet) => {
+    const met = levels.filter(hasMet);
+    if (met.length === 0) return false;
+    if (met.length === levels.length) return `${words} at ${met.length > 1 ? "every level" : names(met)}.`;
+    return `${words} only at ${names(met)}.`;
+  };
+  const singleCopies = levels.filter((level) => singleCopyAnswer(level)[0] === "Yes.");
+  const sentences = [
+    sentence("Reads were stale", (it) => it.staleness.reads.count > 0),
+    sentence("Writes were lost", (it) => it.lost_writes.count + it.lost_updates.count > 0),
+    sentence("Competing writes stayed side by side", (it) => it.siblings.made + it.failed_to_replace.count > 0),
+    singleCopies.length > 0 && `At ${names(singleCopies)}, the store acted as a single copy.`,
+    sentence("Some requests failed", (it) => it.operations.all.refused + it.operations.all.unknown > 0),
+  ].filter(Boolean);
+  const text = sentences.join(" ") || "This run showed no stale read, no lost write and no failed request.";
+  return levels.length > 0 && html("p", { id: "lesson" }, text);
 }
 
 /** @param {Answers} report */

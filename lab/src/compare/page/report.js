@@ -177,7 +177,7 @@ function bar() {
 
 function masthead(report) {
   const verdict = html("data", { value: JSON.stringify(report.verdict), "data-of": "verdict" }, headline(report));
-  return html("header", { class: "masthead" }, html("h1", {}, verdict), lede(report), alarms(report));
+  return html("header", { class: "masthead" }, html("h1", {}, verdict), lesson(report), alarms(report), lede(report));
 }
 
 function section(id, title, ...content) {
