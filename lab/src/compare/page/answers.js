@@ -139,7 +139,7 @@ function meaningOf(name, replicas) {
  */
 function lesson(report) {
   const levels = report.levels.filter((level) => level.verdict !== "invalid");
-  const names = (/** @type {LevelReport[]} */ some) => listed(some.map((level) => level.name));
+  const names = (/** @type {LevelReport[]} */ some) => listed(some.map((level) => `\`${level.name}\``));
   /** @type {(words: string, hasMet: (level: LevelReport) => boolean) => string | false} */
   const sentence = (words, hasMet) => {
     const met = levels.filter(hasMet);
@@ -156,7 +156,8 @@ function lesson(report) {
     sentence("Some requests failed", (it) => it.operations.all.refused + it.operations.all.unknown > 0),
   ].filter(Boolean);
   const text = sentences.join(" ") || "This run showed no stale read, no lost write and no failed request.";
-  return levels.length > 0 && html("p", { id: "lesson" }, text);
+  const parts = text.split("`").map((part, index) => (index % 2 ? html("code", {}, part) : part));
+  return levels.length > 0 && html("p", { id: "lesson" }, parts);
 }
 
 /** @param {Answers} report */
