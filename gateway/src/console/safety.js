@@ -25,7 +25,11 @@ export function troublesOf({ report }) {
 
 const troubled = () => namesOf(live.cluster.nodes.filter((it) => troublesOf(it).length > 0));
 
-export const isAllWell = () => live.cluster.safety.health === "healthy" && unreached().length + troubled().length === 0;
+/** A node that sends its heartbeats, but was late with one report, is no reason for advice. */
+export function isAllWell() {
+  const { safety, nodes } = live.cluster;
+  return safety.health === "healthy" && nodes.every((it) => it.up && (!it.report || troublesOf(it).length === 0));
+}
 
 /** If only some buckets lack a majority, the headline names them. */
 export function headline() {
