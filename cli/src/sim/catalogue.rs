@@ -31,6 +31,9 @@ use crate::error::exit::Exit;
 use crate::output::progress::Display;
 use crate::output::{self, Count};
 
+/// What the column "found by" says of a bug that went unnoticed.
+const NOT_FOUND: &str = "no check";
+
 /// The result of one search for one bug: the number of seeds until the bug was found, and the check that found it.
 type Trial = Option<(u64, &'static str)>;
 
@@ -173,39 +176,24 @@ impl Search {
         let from_argument = if *from == 1 { String::new() } else { format!(" --from {from}") };
         let mut page = format!(
             "# Planted bugs\n\n\
-             Each row is a rule of the protocol that a simulated cluster was told to break, and how many seeds it \
-             took\n\
-             until a check found the bug. So the table shows that the checks work. This command wrote it:\n\n\
+             Each row is a rule that a simulated cluster was told to break, and the check that noticed. This command\n\
+             writes the table, and the same code gives the same table:\n\n\
              ```sh\n\
              quorate sim --catalogue docs/internals/bug-catalogue.md --trials {trials} --seeds {seeds}{from_argument}\n\
              ```\n\n\
-             It writes the same table each time for the same code. Each bug was searched for {trials} times, each \
-             time\n\
-             with other seeds: from {from} on, from {} on, and so on, up to the first seed that failed or for {seeds}\n\
-             seeds.\n\n\
-             - *Median* and *most* count these seeds.\n\
-             - *Found by* names the checks that found the bug first, and how often.\n\
-             - Bugs of the eventual levels were searched for with `--workload eventual`, those of moves with\n  \
-             `--workload membership`, those of scans with `--workload scan`, those of expiry with\n  \
-             `--workload expiry`, those of locks with `--workload lock`, those of watches with\n  \
-             `--workload watch`, those of upgrades with `--workload upgrade`, those of backups with\n  \
-             `--workload backup`, those of regions with `--workload regions`, those of change logs with\n  \
-             `--workload feed` or `staleness`, those of self-healing with `--workload healing`, those of\n  \
-             impaired nodes with `--workload availability`, those of consensus with all workloads.\n\n\
-             To see one:\n\n\
+             Each bug was searched for {trials} times, from the seeds {from}, {} and so on, up to the first seed that \
+             failed.\n\
+             *Seeds* gives the median and the greatest number of seeds that a search needed. `--bug` chooses the same\n\
+             workload as the search:\n\n\
              ```sh\n\
              quorate sim --bug {} --seeds {seeds}    # exit code 9, and the command that repeats the run\n\
              ```\n\n\
-             Some bugs show only when several operations meet within a few messages, in one order of many. Random \
-             runs\n\
-             seldom find them. They have a *script* instead, which says message by message how the bug happens.\n\
-             `quorate sim --bug {}` runs it and ends with 9. So does the test `linearizable` in\n\
-             `lab/sim/tests/scripts.rs`.\n\n\
-             **Without a bug** the same checks found nothing in the seeds {from} to {last}. So fewer than one run in\n\
-             {} reports a false alarm (no failure in n trials: below 3/n with 95 % confidence). To raise n:\n\
-             `quorate sim --seeds N`.\n\n\
-             | bug | what it does | found by | median | most | found |\n\
-             |---|---|---|---:|---:|---:|\n",
+             A bug that random runs seldom find has a *script*, which gives the order of the messages.\n\
+             `quorate sim --bug {}` plays one.\n\n\
+             **Without a bug** the checks found nothing in the seeds {from} to {last}. So fewer than one run in {}\n\
+             is a false alarm (3/n after n clean runs, with 95 % confidence).\n\n\
+             | bug | what it does | found by | seeds |\n\
+             |---|---|---|--:|\n",
             from + seeds,
             Defect::ALL[0],
             BUG_SCRIPTS[0].bug,
@@ -258,16 +246,15 @@ impl Entry {
     fn row(&self, seeds: u64, page: &mut String) {
         let mut checks: Vec<(&str, usize)> = self.checks().into_iter().collect();
         checks.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-        let checks: Vec<String> = checks.iter().map(|(kind, count)| format!("{kind} ({count})")).collect();
+        let checks: Vec<&str> = checks.iter().map(|(kind, _)| *kind).collect();
+        let checks = if checks.is_empty() { NOT_FOUND.to_owned() } else { checks.join(", ") };
         let number =
             |seeds_found: Option<u64>| seeds_found.map_or_else(|| format!("over {seeds}"), |seeds| seeds.to_string());
         let how = match &self.evidence {
-            Evidence::Searched(trials) => {
-                format!("{} | {} | {} of {}", number(self.median()), number(self.most()), self.found(), trials.len())
-            }
-            Evidence::Script(told, _) => format!("– | – | [script](../../{SCRIPTS}/{})", told.name),
+            Evidence::Searched(_) => format!("{}, {}", number(self.median()), number(self.most())),
+            Evidence::Script(told, _) => format!("[script](../../{SCRIPTS}/{})", told.name),
         };
-        let (defect, summary, checks) = (self.defect, self.defect.summary(), checks.join(", "));
+        let (defect, summary) = (self.defect, self.defect.summary());
         writeln!(page, "| `{defect}` | {summary} | {checks} | {how} |").expect("memory takes text");
     }
 
@@ -302,15 +289,12 @@ mod tests {
         let mut page = String::new();
         entry(&[Some((4, "b")), Some((2, "a")), Some((8, "b"))]).row(100, &mut page);
         let summary = Defect::RepairOverwrites.summary();
-        assert_eq!(page, format!("| `repair-overwrites` | {summary} | b (2), a (1) | 4 | 8 | 3 of 3 |\n"));
+        assert_eq!(page, format!("| `repair-overwrites` | {summary} | b, a | 4, 8 |\n"));
         entry(&[None]).row(100, &mut page);
-        assert!(page.ends_with("|  | over 100 | over 100 | 0 of 1 |\n"), "{page}");
+        assert!(page.ends_with("| no check | over 100, over 100 |\n"), "{page}");
         let told = &BUG_SCRIPTS[0];
         Entry { defect: told.bug, evidence: Evidence::Script(told, Some("a")) }.row(100, &mut page);
-        assert!(
-            page.ends_with(&format!("| a (1) | – | – | [script](../../lab/sim/tests/scripts/{}) |\n", told.name)),
-            "{page}"
-        );
+        assert!(page.ends_with(&format!("| a | [script](../../lab/sim/tests/scripts/{}) |\n", told.name)), "{page}");
     }
 
     #[test]
@@ -329,7 +313,7 @@ mod tests {
         assert_eq!(rows.len(), Defect::ALL.len());
         for (defect, row) in Defect::ALL.iter().zip(rows) {
             assert!(row.starts_with(&format!("| `{defect}` | {} | ", defect.summary())), "write it anew: {row}");
-            assert!(!row.contains(" | 0 of "), "{row}");
+            assert!(!row.contains(&format!(" | {NOT_FOUND} | ")), "{row}");
             assert!(
                 BugScript::of(*defect)
                     .is_none_or(|told| row.ends_with(&format!(" | [script](../../{SCRIPTS}/{}) |", told.name))),
