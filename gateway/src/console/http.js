@@ -2,19 +2,37 @@
 
 const ANSWER_MS_MAX = 15_000;
 
-/** The response. A problem is thrown as an error with the node's own words and its `status`. */
+/** A request has failed. The message has the node's own words. */
+export class Failure extends Error {
+  /** @param {{ detail?: string, advice?: string, outcome?: string, status?: number }} problem */
+  constructor({ detail, advice, outcome, status }) {
+    const isUnknown = outcome === "unknown";
+    // After an unknown outcome the advice is about headers, which a person cannot send from here.
+    const cure = advice && !isUnknown ? ` Advice: ${advice}.` : "";
+    super(`${isUnknown ? "The request may have been applied" : "The request failed"}: ${detail}.${cure}`);
+    this.status = status;
+    this.isUnknown = isUnknown;
+  }
+}
+
+/** The response, or a thrown `Failure`. The option `onlyReads` marks a POST that changes nothing. */
 export async function request(address, options = {}) {
-  const response = await fetch(address, { signal: AbortSignal.timeout(ANSWER_MS_MAX), ...options }).catch(() => {
-    throw new Error(`The node did not answer.${options.method ? " The request may have been applied." : ""}`);
-  });
+  const signal = AbortSignal.timeout(ANSWER_MS_MAX);
+  const response = await fetch(address, { signal, ...options }).catch(() => unanswered(options));
   if (response.status < 400) return response;
-  const { detail = response.statusText, outcome } = await response.json().catch(() => ({}));
-  const lead = outcome === "unknown" ? "The request may have been applied" : "The request failed";
-  throw Object.assign(new Error(`${lead}: ${detail}.`), { status: response.status });
+  // An error that is no problem document comes from a proxy, which may have passed the request on.
+  const ofProxy = { detail: response.statusText, outcome: response.status >= 500 ? doubtOf(options) : undefined };
+  throw new Failure({ ...(await response.json().catch(() => ofProxy)), status: response.status });
+}
+
+const doubtOf = ({ method, onlyReads } = {}) => (method && !onlyReads ? "unknown" : undefined);
+
+function unanswered(options) {
+  throw new Failure({ detail: "the node did not answer", outcome: doubtOf(options) });
 }
 
 export async function json(address, options) {
-  return (await request(address, options)).json();
+  return (await request(address, options)).json().catch(() => unanswered(options));
 }
 
 /** Server-sent events as `[name, data]`, until `options.signal` aborts. Unlike EventSource, this can POST. */

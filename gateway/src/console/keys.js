@@ -1,73 +1,105 @@
-// Keys: find a key by its prefix. The address `#keys/BUCKET/KEY` opens one.
+// Keys: find, read, write and delete values and collections. The address `#keys/BUCKET/KEY` opens a key.
+//
+// This module hands the user's actions to the list of keys (`keys/list.js`) and to the open key (`keys/opened.js`).
+/* global html */
 
-import { json } from "./http.js";
-import { bytesOf, decoded, encoded, readable, utf8 } from "./keys/bytes.js";
-import * as replicas from "./keys/replicas.js";
-import { bucketNames } from "./live.js";
-import { button, choice, empty, masthead, note } from "./parts.js";
+import { decoded, encoded } from "./keys/bytes.js";
+import { creating, deleting, editing, keeping } from "./keys/drafts.js";
+import { adding, editingEntry, removingEntry } from "./keys/entries.js";
+import { type } from "./keys/form.js";
+import { listOf, moveInList } from "./keys/list.js";
+import { Opened, levels } from "./keys/opened.js";
+import { panel } from "./keys/panel.js";
+import { unspelled } from "./keys/text.js";
+import { bucketNames, live } from "./live.js";
+import { LEVELS, button, choice, masthead } from "./parts.js";
+import { redraw } from "./screen.js";
 
-export { refresh } from "./keys/replicas.js";
 export const title = "Keys";
 
-const KEYS_PER_PAGE = 50;
-const KEY_BYTES_SHOWN_MAX = 120;
-/** `bucket` and `key` are encoded as in an address. */
-const state = { bucket: "default", key: "", prefix: "", page: null, scans: 0 };
+/** How many keys keep their state after the user has left them. A key with an open form always does. */
+const VISITED_MAX = 10;
+/** By their addresses, the latest last. Each key has its own state, so a late answer never lands on another key. */
+const visited = new Map();
+let opened = visit("default", "");
+const list = () => listOf(opened.bucket);
 
 export const actions = {
-  ...replicas.actions,
   bucket: (select) => (location.hash = `keys/${select.value}`),
-  next: () => scan(state.page.next),
-  find(form, { submitter }) {
-    state.prefix = form.elements.prefix.value;
-    if (submitter?.name === "open") location.hash = `keys/${state.bucket}/${encoded(utf8(state.prefix))}`;
-    return scan();
+  level: (select) => levels.set(opened.bucket, select.value),
+  new() {
+    location.hash = `keys/${opened.bucket}`;
+    opened = visit(opened.bucket, "");
+    opened.begin(creating(opened));
   },
+
+  typePrefix: ({ elements }) => (list().typed = { text: elements.prefix.value, isEscaped: elements.escapes.checked }),
+  find(form, { submitter }) {
+    if (submitter?.name !== "open") return list().find();
+    location.hash = `keys/${opened.bucket}/${encoded(unspelled(list().typed))}`;
+  },
+  turnKeys: ({ value }) => list().attempt(() => list().pager.turn(value)),
+  moveInList,
+
+  read: () => opened.read(),
+  unfold: ({ value }) => opened.unfolded.delete(value) || opened.unfolded.add(value),
+  turnEntries: ({ value }) => opened.turn(value),
+  create: () => opened.begin(creating(opened)),
+  edit: () => opened.begin(editing(opened)),
+  keep: ({ value }) => opened.begin(keeping(opened, Number(value))),
+  delete: () => opened.begin(deleting(opened)),
+  add: () => opened.begin(adding(opened.entries)),
+  editEntry: ({ value }) => opened.begin(editingEntry(opened.entries, Number(value))),
+  removeEntry: ({ value }) => opened.begin(removingEntry(opened.entries, Number(value))),
+
+  type: (form, { target }) => opened.draft && type(opened.draft, target),
+  submit: () => opened.draft && opened.submit(opened.draft),
+  cancel: () => opened.cancel(),
+  dismiss: (form, { key }) => key === "Escape" && opened.cancel(),
 };
 
-export async function enter(bucketPart, ...keyParts) {
-  const [bucket, key] = [bucketPart || state.bucket, keyParts.join("/")].map((part) => encoded(decoded(part)));
-  Object.assign(state, { bucket, key, page: bucket === state.bucket ? state.page : null });
-  replicas.open(bucket, key);
-  if (!key || !state.page) await scan();
+/** `bucket` and `key` are encoded as in an address. */
+function visit(bucket, key) {
+  const address = `${bucket}/${key}`;
+  const state = visited.get(address) ?? new Opened(bucket, decoded(key));
+  visited.delete(address);
+  visited.set(address, state);
+  for (const [old, { draft }] of [...visited].slice(0, -VISITED_MAX)) {
+    if (!draft) visited.delete(old);
+  }
+  state.revisit();
+  return state;
 }
 
-/** At `one`, so that the list works on the small side of a cut, and compares no replicas. */
-async function scan(after) {
-  const number = ++state.scans;
-  const range = `prefix=${encoded(utf8(state.prefix))}${after ? `&after=${after}` : ""}`;
-  const page = await json(`/v1/kv/${state.bucket}?level=one&values=false&limit=${KEYS_PER_PAGE}&${range}`);
-  if (number === state.scans) state.page = page;
+export async function enter(bucketPart, ...keyParts) {
+  const [bucket, key] = [bucketPart || opened.bucket, keyParts.join("/")].map((part) => encoded(decoded(part)));
+  opened = visit(bucket, key);
+  if (key) reveal();
+  // The frame's refresh may still wait for the replicas of the key before.
+  await Promise.all([live.cluster && opened.look().then(redraw), (!key || !list().pager.page) && list().attempt()]);
 }
+
+/** On a narrow screen the open key lies below the list. */
+function reveal() {
+  requestAnimationFrame(() => {
+    const heading = document.getElementById("key-title");
+    if (heading?.getBoundingClientRect().top > innerHeight / 2) heading.scrollIntoView();
+  });
+}
+
+export const refresh = () => opened.look();
 
 export function view() {
-  const lede = "See what each replica holds right now. Looking repairs nothing.";
-  const input = { id: "prefix", value: state.prefix, autocomplete: "off", spellcheck: "false" };
+  const { available = {} } = live.cluster.buckets.find(({ name }) => name === opened.bucket) ?? {};
+  const offered = new Set([...LEVELS.filter((level) => level in available), opened.level]);
   return [
-    masthead("Keys", lede, choice("Bucket", "bucket", bucketNames(), state.bucket)),
-    html("div", { class: "sidebar" },
-      html("div", { class: "card" },
-        html("form", { "data-submit": "find" },
-          html("label", { for: "prefix" }, "Key or prefix"),
-          html("input", input),
-          html("button", { class: "primary" }, "Find"),
-          html("button", { name: "open" }, "Open this key"),
-        ),
-        state.page && found(state.page),
+    masthead("Keys", "Find, read and change your data. A write replaces only what you have seen.",
+      html("div", { class: "controls" },
+        choice("Bucket", "bucket", [...new Set([...bucketNames(), opened.bucket])], opened.bucket),
+        choice("Level", "level", [...offered], opened.level),
+        button("New key", "new", { id: "new" }),
       ),
-      html("div", {}, state.key ? replicas.view() : empty("Choose a key to see its replicas.")),
     ),
-  ];
-}
-
-function found({ items, next }) {
-  const entry = (key) => {
-    const link = { href: `#keys/${state.bucket}/${encoded(key)}`, "aria-current": String(encoded(key) === state.key) };
-    return html("li", {}, html("a", link, readable(key, KEY_BYTES_SHOWN_MAX).trim() || encoded(key)));
-  };
-  return [
-    html("ul", { id: "found", class: "value" }, items.map((item) => entry(bytesOf(item, "key")))),
-    note(`${plural(items.length, "key")}, listed at \`one\`.`),
-    next && button("Next keys", "next"),
+    html("div", { class: "sidebar" }, list().view(opened.key), panel(opened)),
   ];
 }

@@ -1,136 +1,114 @@
-// One key: what each replica holds, and resolving its siblings.
-//
-// Resolving has two steps. A read gives siblings and their context; live updates leave these alone. Then a write with
-// that context replaces exactly the values that the user has seen.
+// Shows what each replica of a key holds, side by side.
+/* global html */
 
-import { json, request } from "../http.js";
-import { live } from "../live.js";
-import { LEVELS, badge, button, choice, empty, note, size } from "../parts.js";
-import { bytesOf, decoded, readable } from "./bytes.js";
+import { badge, button, empty, note } from "../parts.js";
+import { areSame, summary, valueOf } from "./contents.js";
+import { block, spelled } from "./text.js";
 
-const VALUE_BYTES_SHOWN_MAX = 2000;
+/**
+ * @typedef {import("./contents.js").Value} Value
+ * @typedef {{ node: string, values?: Value[], trouble?: string }} Replica It has no values if it did not answer.
+ * @typedef {{ partition: number, replicas: Replica[] }} Held
+ */
 
-/** Replaced for each key, so that a late answer never lands on another key. */
-let opened = null;
-let level = "quorum";
+const BYTES_FOLDED_MAX = 2000;
+const ROWS_FOLDED_MAX = 5;
 
-const levels = () => LEVELS.filter((it) => it !== "linearizable" && it in live.cluster.buckets[0].available);
-
-export function open(bucket, key) {
-  const hasAddress = ![bucket, key].some((part) => ["", ".", ".."].includes(part));
-  opened = { key, place: hasAddress && `${bucket}/${key}`, held: null, read: null, result: "" };
+/**
+ * @param {{ partition: number, replicas: { node: string, siblings?: unknown[], trouble?: string }[] }} answer
+ * @param {Uint8Array} key
+ * @returns {Held}
+ */
+export function heldOf({ partition, replicas }, key) {
+  const sorted = replicas.toSorted((a, b) => a.node.localeCompare(b.node, "en", { numeric: true }));
+  const parsed = sorted.map(({ siblings, ...rest }) => ({ ...rest, values: siblings?.map((it) => valueOf(it, key)) }));
+  return { partition, replicas: parsed };
 }
 
-export async function refresh(target = opened) {
-  if (target.place) target.held = await json(`/v1/replicas/${target.place}`);
+/** @param {Held} held */
+const answersOf = ({ replicas }) => replicas.flatMap(({ values }) => (values ? [values] : []));
+
+/** @param {Value[][]} answers */
+function differ([first, ...others]) {
+  const dots = (/** @type {Value[]} */ values) => values.map(({ dot }) => dot).sort().join();
+  return others.some((values) => dots(values) !== dots(first) || !areSame(values, first));
 }
 
-export const actions = {
-  level: (select) => (level = select.value),
-  read: () => read(opened),
-  merge: (form) => resolve(opened, { value: form.elements.merged.value }),
-  keep: (element) => resolve(opened, opened.read.siblings[element.value]),
-};
+/** Whether all replicas have answered, and hold the same. @param {Held} held */
+export const agree = (held) => answersOf(held).length === held.replicas.length && !differ(answersOf(held));
 
-async function read(target) {
-  const response = await request(`/v1/kv/${target.place}?level=${level}&siblings=true`).catch((error) => {
-    if (error.status !== 404) throw error;
-  });
-  const body = await response?.text();
-  target.read = response?.status === 300 ? JSON.parse(body) : null;
-  target.result = `The read found ${plural(target.read?.siblings.length ?? (response ? 1 : 0), "value")}.`;
+/**
+ * Whether all the replicas that have answered hold something else.
+ * @param {Held} held
+ * @param {Value[]} values
+ */
+export function noneHolds(held, values) {
+  return answersOf(held).length > 0 && !answersOf(held).some((it) => areSame(it, values));
 }
 
-async function resolve(target, value) {
-  const headers = {
-    "Quorate-Context": target.read.context,
-    "Content-Type": value.content_type ?? "application/octet-stream",
-  };
-  const ttl = value.expires_ms ? `&ttl=${Math.max(value.expires_ms - live.cluster.at_ms, 1)}ms` : "";
-  const body = bytesOf(value, "value");
-  // At once: a second click would write a new sibling.
-  Object.assign(target, { read: null, result: "" });
-  document.getElementById("read").focus();
-  await request(`/v1/kv/${target.place}?level=${level}${ttl}`, { method: "PUT", headers, body });
-  target.result = "Resolved: one value has replaced the siblings that were read.";
-  await refresh(target);
-}
-
-export function view() {
-  const { key, place, held } = opened;
-  if (!place) return empty("A browser cannot ask for the names `.` and `..`. Use the command line.");
-  return [
-    html("div", { class: "spread" }, html("h2", {}, html("code", {}, readable(decoded(key)))), held && agreement(held)),
-    held && [
-      note(`Partition ${held.partition}`),
-      html("div", { id: "replicas" }, held.replicas.map((it) => replica(it, dotsOf(held)))),
-      resolver(opened),
-    ],
-  ];
-}
-
-function agreement({ replicas }) {
-  const answers = replicas.map(({ siblings }) => siblings).filter(Boolean);
-  const versions = new Set(answers.map((siblings) => siblings.map(({ dot }) => dot).sort().join()));
-  if (versions.size > 1) return badge("doubt", "replicas differ");
-  if (answers.length < replicas.length) return badge("doubt", `${answers.length} of ${replicas.length} answered`);
+/** @param {Held} held */
+export function agreement(held) {
+  const answers = answersOf(held);
+  if (differ(answers)) return badge("doubt", "replicas differ");
+  if (!agree(held)) return badge("doubt", `${answers.length} of ${held.replicas.length} answered`);
   return answers[0].length > 1 ? badge("doubt", `${answers[0].length} siblings`) : badge("kept", "replicas agree");
 }
 
-const dotsOf = ({ replicas }) => [...new Set(replicas.flatMap(({ siblings }) => siblings ?? []).map(({ dot }) => dot))];
-
-/** A value has the same column in the row of each replica. */
-function replica({ node, siblings, trouble }, dots) {
-  const column = (dot) => {
-    const sibling = siblings.find((it) => it.dot === dot);
-    return sibling ? valueCard(sibling) : empty(`Does not hold ${dot}.`);
-  };
-  const values = siblings?.length > 0 ? dots.map(column) : empty(trouble ?? "No value.");
-  return html("div", { class: "copy", id: `copy-${node}` },
-    html("h3", {}, node),
-    html("div", { class: "cards" }, values),
-  );
+/** The lines of small print below a value. @param {Value} value */
+export function facts(value) {
+  const time = (/** @type {string} */ word, ms = 0) => ms && `${word} ${new Date(ms).toLocaleString()}`;
+  const small = (/** @type {unknown[]} */ ...all) => html("small", {}, all.filter(Boolean).join(" · "));
+  return [
+    small(summary(value), value.kind === "value" && value.content_type, `dot ${value.dot}`),
+    small(time("written", value.written_ms), time("expires", value.expires_ms)),
+  ];
 }
 
 /**
- * In words, a collection that is too large for a value.
- * @param {{ type: string, entries: number, bytes: number }} outline
+ * A value as text, or a collection with one entry in each line.
+ * @param {Value} value
+ * @param {boolean} isWhole
  */
-function outlineText({ type, entries, bytes }) {
-  return `${type} of ${entries} ${entries === 1 ? "entry" : "entries"}, ${size(bytes)}`;
+export function content(value, isWhole) {
+  if (value.kind === "value" && isWhole) return block(value.bytes);
+  const bytesMax = isWhole ? Infinity : BYTES_FOLDED_MAX;
+  const pre = (/** @type {unknown} */ text, isEscaped = false) =>
+    html("pre", { class: `value${isEscaped ? " escaped" : ""}`, tabindex: 0 }, text);
+  if (value.kind === "value") {
+    const { text, isEscaped } = spelled(value.bytes, { bytesMax });
+    return pre(text, isEscaped);
+  }
+  if (!value.rows) return pre(summary(value));
+  const rows = value.rows.slice(0, isWhole ? Infinity : ROWS_FOLDED_MAX);
+  const lines = rows.map((words) => words.map((word) => spelled(word, { isLine: true, bytesMax }).text).join(": "));
+  return pre([...lines, ...(rows.length < value.rows.length ? ["…"] : [])].join("\n"));
 }
 
-function valueCard(sibling, control) {
-  const { dot, content_type, written_ms, expires_ms } = sibling;
-  const bytes = bytesOf(sibling, "value");
-  const outline = content_type === "application/vnd.quorate.outline+json" && outlineText(JSON.parse(sibling.value));
-  const time = (word, ms) => ms && `${word} ${new Date(ms).toLocaleString()}`;
-  const facts = (...all) => html("small", {}, all.filter(Boolean).join(" · "));
-  return html("div", { class: "card" },
-    html("pre", { class: "value", tabindex: 0 }, outline || readable(bytes, VALUE_BYTES_SHOWN_MAX)),
-    facts(...(outline ? ["read it with quorate entries"] : [size(bytes.length), content_type]), `dot ${dot}`),
-    facts(time("written", written_ms), time("expires", expires_ms)),
-    outline ? undefined : control,
+/** @param {Value} value */
+function isLong({ kind, bytes, rows }) {
+  return kind !== "log" && (bytes.length > BYTES_FOLDED_MAX || (rows?.length ?? 0) > ROWS_FOLDED_MAX);
+}
+
+/** @param {import("./opened.js").Opened} opened */
+export function replicas({ held, lookTrouble, unfolded }) {
+  const dots = [...new Set(held ? answersOf(held).flat().map(({ dot }) => dot) : [])];
+  const card = (/** @type {Value} */ value) => html("div", { class: "card" },
+    content(value, unfolded.has(value.dot)),
+    facts(value),
+    isLong(value) && button(unfolded.has(value.dot) ? "Show less" : "Show all", "unfold", { value: value.dot }),
   );
-}
-
-function resolver({ read, result }) {
-  const candidate = (sibling, value) => valueCard(sibling, button("Keep this value", "keep", { value }));
-  return html("section", { id: "resolve" },
-    html("h2", {}, "Resolve siblings"),
-    note("Read the key, then choose its value. Unlike looking, this read may repair replicas."),
-    html("div", { class: "controls" },
-      choice("Level", "level", levels(), level),
-      button("Read the key", "read", { id: "read" }),
-      html("span", { role: "status" }, result),
-    ),
-    read && [
-      html("div", { class: "cards" }, read.siblings.map(candidate)),
-      html("form", { "data-submit": "merge" },
-        html("label", { for: "merged" }, "Or write a merged value"),
-        html("textarea", { id: "merged", class: "value", rows: 2, required: true }),
-        html("button", {}, "Replace the siblings"),
-      ),
-    ],
+  // A value has the same column in the row of each replica.
+  const row = (/** @type {Replica} */ { node, values = [], trouble }) => {
+    const column = (/** @type {string} */ dot) =>
+      values.filter((it) => it.dot === dot).map(card)[0] ?? empty(`Does not hold ${dot}.`);
+    return html("div", { class: "copy", id: `copy-${node}` },
+      html("h3", {}, node),
+      html("div", { class: "cards" }, values.length > 0 ? dots.map(column) : empty(trouble ?? "No value.")),
+    );
+  };
+  return (held || lookTrouble) && html("section", { id: "replicas" },
+    html("h2", {}, "On each replica"),
+    lookTrouble && html("p", { class: "alarm" }, lookTrouble),
+    held && [note(`Partition ${held.partition}, as it is right now. Looking repairs nothing.`), held.replicas.map(row)],
   );
 }
