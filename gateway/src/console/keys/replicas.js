@@ -1,9 +1,9 @@
 // Shows what each replica of a key holds, side by side.
-/* global html */
+/* global count, html */
 
 import { badge, button, empty, note } from "../parts.js";
 import { areSame, summary, valueOf } from "./contents.js";
-import { block, spelled } from "./text.js";
+import { block, inline, spelled } from "./text.js";
 
 /**
  * @typedef {import("./contents.js").Value} Value
@@ -13,6 +13,8 @@ import { block, spelled } from "./text.js";
 
 const BYTES_FOLDED_MAX = 2000;
 const ROWS_FOLDED_MAX = 5;
+/** Each replica is drawn every second. The table of a read has all entries. */
+const ROWS_MAX = 500;
 
 /**
  * @param {{ partition: number, replicas: { node: string, siblings?: unknown[], trouble?: string }[] }} answer
@@ -79,9 +81,13 @@ export function content(value, isWhole) {
     return pre(text, isEscaped);
   }
   if (!value.rows) return pre(summary(value));
-  const rows = value.rows.slice(0, isWhole ? Infinity : ROWS_FOLDED_MAX);
-  const lines = rows.map((words) => words.map((word) => spelled(word, { isLine: true, bytesMax }).text).join(": "));
-  return pre([...lines, ...(rows.length < value.rows.length ? ["…"] : [])].join("\n"));
+  const rows = value.rows.slice(0, isWhole ? ROWS_MAX : ROWS_FOLDED_MAX);
+  const lines = rows.map((words, row) => [
+    row > 0 && "\n",
+    words.map((word, at) => [at > 0 && ": ", inline(word, bytesMax)]),
+  ]);
+  const more = value.rows.length - rows.length;
+  return pre([lines, more > 0 && `\nand ${count(more)} more`]);
 }
 
 /** @param {Value} value */
@@ -95,7 +101,7 @@ export function replicas({ held, lookTrouble, unfolded }) {
   const card = (/** @type {Value} */ value) => html("div", { class: "card" },
     content(value, unfolded.has(value.dot)),
     facts(value),
-    isLong(value) && button(unfolded.has(value.dot) ? "Show less" : "Show all", "unfold", { value: value.dot }),
+    isLong(value) && button(unfolded.has(value.dot) ? "Show less" : "Show more", "unfold", { value: value.dot }),
   );
   // A value has the same column in the row of each replica.
   const row = (/** @type {Replica} */ { node, values = [], trouble }) => {
