@@ -4,7 +4,7 @@ import { bucketNames, live } from "./live.js";
 import { load } from "./overview/load.js";
 import { regions } from "./overview/regions.js";
 import { LEVELS, age, badge, choice, consoleOf, masthead, size, table } from "./parts.js";
-import { advice, bucketWords, cannotReach, figures, headline, troublesOf, unreached } from "./safety.js";
+import { advice, bucketWords, cannotReach, figures, headline, troublesOf } from "./safety.js";
 
 export const title = "Overview";
 
@@ -20,13 +20,13 @@ export function view() {
   const bucket = buckets.find((it) => it.name === bucketName) ?? buckets[0];
   const copies = [...new Set(buckets.map(({ replicas }) => replicas))].sort();
   const replicas = copies.length > 1 ? `${copies[0]} to ${copies.at(-1)} replicas` : plural(copies[0], "replica");
-  const lede = `${figures()} Cluster \`${name}\` as ${node} sees it: ${plural(nodes.length, "node")}, ` +
+  const lede = `${figures(live.cluster)} Cluster \`${name}\` as ${node} sees it: ${plural(nodes.length, "node")}, ` +
     `${replicas} of each key, ring epoch ${epoch}.`;
   const heads = ["Node", "State", "Address", "Version", "Up for", "Records, about", "On disk", "In flight", "Hints"];
   const levels = LEVELS.filter((level) => buckets.some(({ available }) => level in available));
   return [
-    masthead(headline(), lede),
-    advice(),
+    masthead(headline(live.cluster), lede),
+    advice(live.cluster),
     html("div", { class: levels.length > 4 ? "cards wide" : "cards" }, levels.map(health)),
     regions(live.cluster, bucket.copies, choice("Copies of bucket", "bucket", bucketNames(), bucket.name)),
     html("section", {}, html("h2", {}, "Nodes"), table(heads, nodes.map(nodeRow), 4)),
@@ -45,8 +45,8 @@ function health(level) {
   const words = (available) => {
     const where = groups.get(available).length < buckets.length ? ` in ${bucketWords(groups.get(available))}` : "";
     if (available === partitions) return `All ${partitions} partitions${where}.`;
-    const reason = unreached().length > 0 ? `: ${cannotReach(unreached())}` : "";
-    return `${available} of ${partitions} partitions${where}${reason}.`;
+    const reason = cannotReach(live.cluster);
+    return `${available} of ${partitions} partitions${where}${reason ? `: ${reason}` : ""}.`;
   };
   return html("div", { class: "card", id: `health-${level}` },
     html("div", { class: "spread" }, levelName(level, LEVELS.indexOf(level)), badge(...state)),
@@ -64,7 +64,7 @@ function nodeRow(member) {
   ];
   return [
     http && node !== live.cluster.node ? html("a", { href: consoleOf(http) }, node) : node,
-    [up ? badge("kept", "up") : badge("broken", cannotReach([node])), remarks],
+    [up ? badge("kept", "up") : badge("broken", `${live.cluster.node} cannot reach ${node}`), remarks],
     [address, region && html("small", {}, `region ${region}`), zone && html("small", {}, `zone ${zone}`)],
     ...(numbers ?? Array(6).fill(UNKNOWN)),
   ];

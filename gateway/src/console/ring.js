@@ -4,11 +4,10 @@ import { json } from "./http.js";
 import { bucketNames, live, nodeNames } from "./live.js";
 import { age, badge, choice, masthead, note, table, total } from "./parts.js";
 import { partitionAt, wheel } from "./ring/wheel.js";
-import * as safety from "./safety.js";
+import { advice, figures, headline, isAllWell } from "./safety.js";
 
 export const title = "Ring";
 
-const ASKING = "Asking the nodes.";
 const MOVES_SHOWN_MAX = 8;
 const REPAIR_HEADS = ["Hints", "Records repaired", "Last in step"];
 const state = { bucket: "default", chosen: 0, ring: null, copies: [] };
@@ -28,19 +27,22 @@ export async function refresh() {
 }
 
 export function view() {
-  if (!state.ring) return [masthead(safety.isAllWell() ? "Ring" : safety.headline(), ASKING), safety.advice()];
+  const { cluster } = live;
+  if (!state.ring) {
+    return [masthead(isAllWell(cluster) ? "Ring" : headline(cluster), "Asking the nodes."), advice(cluster)];
+  }
   const { partitions } = state.ring;
   const moves = partitions.filter(({ aim, moving, refilling }) => aim || moving || refilling.length > 0);
   const hinted = new Set(state.copies.filter(({ hints }) => hints > 0).map(({ partition }) => partition));
   const lede = "Each key belongs to one partition. A node's track is filled where that node is a replica.";
   const pending = pendingWork(moves, hinted);
   // Missing nodes and copies matter more than moves and hints.
-  const words = safety.isAllWell()
+  const words = isAllWell(cluster)
     ? [pending ?? "Every partition is in its place.", lede]
-    : [safety.headline(), `${safety.figures()} ${pending ?? ""} ${lede}`];
+    : [headline(cluster), `${figures(cluster)} ${pending ?? ""} ${lede}`];
   return [
     masthead(...words, choice("Bucket", "bucket", bucketNames(), state.bucket)),
-    safety.advice(),
+    advice(cluster),
     html("div", { class: "halves" },
       wheel({ partitions, moves, hinted, chosen: state.chosen }),
       html("div", {}, details(partitions[state.chosen] ?? partitions[0]), moves.length > 0 && progress(moves), nodes()),

@@ -1,55 +1,75 @@
 // What Overview and Ring say first: what is down, whether data is safe, and what to do next.
 //
 // The verdict and the figures are the node's own, in the words of `quorate status`. They cover all buckets.
+/* global html, listed, plural */
 
-import { live } from "./live.js";
 import { are, prose } from "./parts.js";
 
-const namesOf = (members) => members.map(({ node }) => node);
+/**
+ * The parts of `/v1/cluster` that matter here.
+ * @typedef {{ troubles: string[], unreached: string[] }} Report
+ * @typedef {{ node: string, up: boolean, membership: string, report: Report | null }} Member
+ * @typedef {{ name: string, available: Record<string, number> }} Bucket
+ * @typedef {{ health: string, summary: string, failures_tolerated: number }} Safety
+ * @typedef {{ node: string, nodes: Member[], buckets: Bucket[], partitions: number, safety: Safety }} Cluster
+ */
 
-/** "bucket logs", "buckets logs and carts"; a long list is counted. */
+const namesOf = (/** @type {Member[]} */ members) => members.map(({ node }) => node);
+
+/**
+ * "bucket logs", "buckets logs and carts"; a long list is counted.
+ * @param {Bucket[]} buckets
+ */
 export function bucketWords(buckets) {
   if (buckets.length > 3) return plural(buckets.length, "bucket");
   return `${buckets.length === 1 ? "bucket" : "buckets"} ${listed(buckets.map(({ name }) => name))}`;
 }
 
-export const unreached = () => namesOf(live.cluster.nodes.filter(({ up }) => !up));
+/**
+ * A node cannot tell a dead peer from a cut link, so the console says only who cannot reach whom.
+ * @param {Cluster} cluster
+ */
+export function cannotReach({ node, nodes }) {
+  const unreached = namesOf(nodes.filter(({ up }) => !up));
+  return unreached.length > 0 ? `${node} cannot reach ${listed(unreached)}` : null;
+}
 
-/** A node cannot tell a dead peer from a cut link, so the console says only who cannot reach whom. */
-export const cannotReach = (nodes) => `${live.cluster.node} cannot reach ${listed(nodes)}`;
-
+/** @param {Member} member */
 export function troublesOf({ report }) {
   if (!report) return ["does not answer"];
   return report.troubles.concat(report.unreached.length > 0 ? `cannot reach ${listed(report.unreached)}` : []);
 }
 
-const troubled = () => namesOf(live.cluster.nodes.filter((it) => troublesOf(it).length > 0));
-
-/** A node that sends its heartbeats, but was late with one report, is no reason for advice. */
-export function isAllWell() {
-  const { safety, nodes } = live.cluster;
+/**
+ * A node that sends its heartbeats, but was late with one report, is no reason for advice.
+ * @param {Cluster} cluster
+ */
+export function isAllWell({ safety, nodes }) {
   return safety.health === "healthy" && nodes.every((it) => it.up && (!it.report || troublesOf(it).length === 0));
 }
 
-/** If only some buckets lack a majority, the headline names them. */
-export function headline() {
-  const { safety, buckets, partitions } = live.cluster;
+/**
+ * If only some buckets lack a majority, the headline names them.
+ * @param {Cluster} cluster
+ */
+export function headline(cluster) {
+  const { safety, buckets, partitions, nodes } = cluster;
   const failing = buckets.filter(({ available }) => available.quorum < partitions);
   const isPartial = safety.health === "unavailable" && failing.length > 0 && failing.length < buckets.length;
-  return `${safety.summary.split(". ")[0]}${isPartial ? `, in ${bucketWords(failing)}` : ""}. ${whatIsDown()}.`;
+  const troubled = namesOf(nodes.filter((it) => troublesOf(it).length > 0));
+  const down = cannotReach(cluster) ?? (troubled.length > 0 ? `${are(troubled)} in trouble` : "Every node is up");
+  return `${safety.summary.split(". ")[0]}${isPartial ? `, in ${bucketWords(failing)}` : ""}. ${down}.`;
 }
 
-export const figures = () => live.cluster.safety.summary.split(". ")[1];
+export const figures = (/** @type {Cluster} */ { safety }) => safety.summary.split(". ")[1];
 
-function whatIsDown() {
-  if (unreached().length > 0) return cannotReach(unreached());
-  return troubled().length > 0 ? `${are(troubled())} in trouble` : "Every node is up";
-}
-
-/** Nothing while all is well. */
-export function advice() {
-  if (isAllWell()) return null;
-  const isUnavailable = live.cluster.safety.health === "unavailable";
+/**
+ * Nothing while all is well.
+ * @param {Cluster} cluster
+ */
+export function advice(cluster) {
+  if (isAllWell(cluster)) return null;
+  const isUnavailable = cluster.safety.health === "unavailable";
   const data = isUnavailable
     ? "Keys without a majority fail at `quorum` and `linearizable`. No acknowledged write is lost if the missing " +
       "nodes come back with their disks."
@@ -58,18 +78,19 @@ export function advice() {
     html("h2", {}, "Is the data safe?"),
     html("p", {}, prose(data)),
     html("h2", {}, "What to do"),
-    html("ol", {}, steps().map((step) => html("li", {}, prose(step)))),
+    html("ol", {}, steps(cluster).map((step) => html("li", {}, prose(step)))),
   );
 }
 
-/** The most urgent first. */
-function steps() {
-  const { nodes, safety } = live.cluster;
+/**
+ * The most urgent first.
+ * @param {Cluster} cluster
+ */
+function steps({ nodes, safety }) {
   const silent = nodes.filter(({ up, report }) => !up && !report);
   const down = namesOf(silent.filter(({ membership }) => membership !== "lost"));
   const lost = namesOf(silent.filter(({ membership }) => membership === "lost"));
-  const isCut = ({ report }) => report?.unreached.some((peer) => !namesOf(silent).includes(peer));
-  const cut = namesOf(nodes.filter(isCut));
+  const cut = namesOf(nodes.filter(({ report }) => report?.unreached.some((it) => !namesOf(silent).includes(it))));
   const ill = nodes.flatMap(({ node, report }) => report?.troubles.map((trouble) => `${node}: ${trouble}`) ?? []);
   return [
     down.length > 0 &&
@@ -83,5 +104,5 @@ function steps() {
     safety.health === "unavailable" && down.length > 0 &&
       "Only if the missing disks are gone for good, see `quorate node recover --help`. A recovery can lose " +
         "acknowledged writes.",
-  ].filter(Boolean);
+  ].filter((step) => step !== false);
 }
