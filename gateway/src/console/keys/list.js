@@ -72,7 +72,7 @@ class KeyList {
   view(openKey) {
     const { text, isEscaped } = this.typed;
     const input = { id: "prefix", value: text, dir: "auto", autocomplete: "off", spellcheck: "false" };
-    return html("div", { class: "card", id: `list-${this.bucket}` },
+    return html("div", { class: "card", id: `bucket-${this.bucket}` },
       html("form", { "data-submit": "find", "data-input": "typePrefix" },
         html("label", { for: "prefix" }, "Key or prefix"),
         html("label", { class: "tick", title: "Read \\xff as a byte, and \\\\ as a backslash" },
@@ -101,7 +101,7 @@ class KeyList {
       { href: `#keys/${this.bucket}/${part}`, "aria-current": `${part === open}`, tabindex: at === stop ? 0 : -1 },
       inline(keys[at], KEY_BYTES_SHOWN_MAX),
     );
-    const items = parts.map((part, at) => html("li", { id: `key-${part}` }, link(part, at)));
+    const items = parts.map((part, at) => html("li", { id: `listed-${part}` }, link(part, at)));
     // The id makes each page a new element, which is scrolled to its top.
     return html("div", { id: `keys-after-${this.pager.cursors.at(-1)}` },
       html("ul", { id: "found", "data-keydown": "moveInList" }, items),
