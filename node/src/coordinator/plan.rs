@@ -73,6 +73,11 @@ fn read(
         .map_err(Reason::InvalidLevel)?;
     let is_linearizable = request.level == Level::Linearizable;
     let mut preferred = disk_latency::preferred(node, &location.homes, now);
+    let plays_worst_case = node.settings.worst_case_lag.is_some();
+    if plays_worst_case && is_linearizable && !worst_case::has_recent_write(node, request.key.stored()) {
+        // Paxos repair must see a state that only this replica has accepted.
+        preferred.sort_by_key(|replica| *replica != me);
+    }
     if quorum.needed().is_local(&location.homes) {
         preferred.sort_by_key(|replica| !quorum.needed().includes(&location.homes, *replica));
     }

@@ -80,7 +80,8 @@ pub(crate) fn acceptors(node: &Node<impl Env>, key: &StorageKey, homes: &Prefere
     // If a majority needs replicas that are ahead, both phases take the same ones, so the state has their writes.
     let (ahead, majority) = (|replica| is_ahead(node, key, replica).then_some(replica), Needed::majority(homes));
     if matches!(sent, PaxosRequest::Prepare { .. }) {
-        return fewest(node, key, homes, majority, |replica| (ahead(replica), Reverse(replica)));
+        // Without its own promise, a proposer would never finish a state that only its own replica has accepted.
+        return fewest(node, key, homes, majority, |replica| (ahead(replica), replica != node.me(), Reverse(replica)));
     }
     fewest(node, key, homes, majority, |replica| (ahead(replica), replica))
 }
@@ -88,8 +89,7 @@ pub(crate) fn acceptors(node: &Node<impl Env>, key: &StorageKey, homes: &Prefere
 /// Serves the key's delayed notice if this request is to follow it. Returns the reply to a notice that is delayed now.
 #[cold]
 pub(super) fn delay_notice(node: &Node<impl Env>, key: &StorageKey, request: &ReplicaRequest) -> Option<Served> {
-    let written = lock(&node.recent.0).written.get(key).copied();
-    let lags = written.is_some_and(|written| is_recent(node, written));
+    let lags = has_recent_write(node, key);
     let is_weak_read = request.is_weak() && !request.is_mutation();
     let delayed = if lags && is_weak_read { None } else { lock(&node.recent.0).notices.remove(key) };
     if let Some((notice, _)) = delayed {
@@ -180,6 +180,12 @@ pub(crate) fn note_reply(node: &Node<impl Env>, key: &StorageKey, from: NodeId, 
 fn is_ahead(node: &Node<impl Env>, key: &StorageKey, replica: NodeId) -> bool {
     let noted = lock(&node.recent.0).ahead.get(&(key.clone(), replica)).copied();
     noted.is_some_and(|noted| is_recent(node, noted))
+}
+
+/// Whether this replica has got a write of the key that other replicas may still have to miss.
+pub(crate) fn has_recent_write(node: &Node<impl Env>, key: &StorageKey) -> bool {
+    let written = lock(&node.recent.0).written.get(key).copied();
+    written.is_some_and(|written| is_recent(node, written))
 }
 
 /// Whether neither the lag nor an operator's sync has passed since a time.
