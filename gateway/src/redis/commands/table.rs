@@ -1,5 +1,5 @@
 //! Command table: name, number of words, what runs, and how it differs from Redis. `COMMAND DOCS` returns this table,
-//! and the list in `docs/manual/redis.md` is made from that.
+//! and the list in `docs/reference/redis-commands.md` is made from that.
 
 use std::sync::LazyLock;
 
