@@ -396,8 +396,8 @@ def test_a_stream_is_not_edited_as_a_hash(page, cluster):
 
 
 def test_the_list_of_keys_keeps_its_place(page, cluster):
-    puts = [{"op": "put", "key": f"p:{at:03}", "value": "v", "level": "all"} for at in range(150)]
-    call(cluster, "POST", "/v1/batch", json.dumps({"operations": puts}))
+    for at in range(150):
+        put(cluster, f"p:{at:03}", b"v")
     visit(page, cluster)
     page.get_by_label("Key or prefix").fill("p:")
     press(page, "Find")
