@@ -20,10 +20,10 @@ impl fmt::Display for KeyText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bytes = self.0.len();
         match std::str::from_utf8(self.0) {
-            Ok(text) if text.chars().count() <= TEXT_CHARS_MAX => write!(f, "{text:?}"),
+            Ok(text) if text.chars().count() <= TEXT_CHARS_MAX => write!(f, "\"{}\"", escaped(text)),
             Ok(text) => {
                 let start: String = text.chars().take(TEXT_CHARS_MAX).collect();
-                write!(f, "{start:?}.. ({bytes} bytes)")
+                write!(f, "\"{}\".. ({bytes} bytes)", escaped(&start))
             }
             Err(_binary) => {
                 f.write_str("0x")?;
@@ -39,9 +39,34 @@ impl fmt::Display for KeyText<'_> {
     }
 }
 
+/// Escapes what is unprintable, but not what joins or modifies a letter of another script, or an emoji.
+fn escaped(text: &str) -> String {
+    let joins = |c| matches!(c, '\u{200c}' | '\u{200d}' | '\u{fe0f}');
+    let mut shown = String::new();
+    for part in text.split_inclusive(joins) {
+        let letters = part.strip_suffix(joins).unwrap_or(part);
+        shown += &letters.escape_debug().to_string().replace("\\'", "'");
+        let joiner = part[letters.len()..].chars();
+        if shown.ends_with(|c: char| !c.is_ascii()) {
+            shown.extend(joiner);
+        } else {
+            shown.extend(joiner.flat_map(char::escape_unicode));
+        }
+    }
+    shown
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn joined_letters_and_emoji_stay_text() {
+        for text in ["نه\u{200c}ها", "हिंदी", "\u{1f3f3}\u{fe0f}\u{200d}\u{1f308}", "Kim's"] {
+            assert_eq!(KeyText(text.as_bytes()).to_string(), format!("\"{text}\""));
+        }
+        assert_eq!(KeyText("a\u{200d}b\u{202e}".as_bytes()).to_string(), r#""a\u{200d}b\u{202e}""#);
+    }
 
     #[test]
     fn keys_are_short_and_on_one_line() {
