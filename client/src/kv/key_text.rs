@@ -39,18 +39,18 @@ impl fmt::Display for KeyText<'_> {
     }
 }
 
-/// Escapes what is unprintable, but not what joins or modifies a letter of another script, or an emoji.
+/// Escapes what is unprintable, but not the marks and joiners that follow a letter of another script, or an emoji.
 fn escaped(text: &str) -> String {
-    let joins = |c| matches!(c, '\u{200c}' | '\u{200d}' | '\u{fe0f}');
     let mut shown = String::new();
-    for part in text.split_inclusive(joins) {
-        let letters = part.strip_suffix(joins).unwrap_or(part);
-        shown += &letters.escape_debug().to_string().replace("\\'", "'");
-        let joiner = part[letters.len()..].chars();
-        if shown.ends_with(|c: char| !c.is_ascii()) {
-            shown.extend(joiner);
+    for c in text.chars() {
+        let turns_text =
+            matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        let is_gap = c.is_control() || c.is_whitespace() || matches!(c, '\u{200b}' | '\u{2060}' | '\u{feff}');
+        let continues_word = !c.is_ascii() && shown.ends_with(|last: char| !last.is_ascii()) && !turns_text && !is_gap;
+        if continues_word || c == '\'' {
+            shown.push(c);
         } else {
-            shown.extend(joiner.flat_map(char::escape_unicode));
+            shown.extend(c.escape_debug());
         }
     }
     shown
@@ -65,7 +65,7 @@ mod tests {
         for text in ["نه\u{200c}ها", "हिंदी", "\u{1f3f3}\u{fe0f}\u{200d}\u{1f308}", "Kim's"] {
             assert_eq!(KeyText(text.as_bytes()).to_string(), format!("\"{text}\""));
         }
-        assert_eq!(KeyText("a\u{200d}b\u{202e}".as_bytes()).to_string(), r#""a\u{200d}b\u{202e}""#);
+        assert_eq!(KeyText("a\u{200d}ö\u{202e}".as_bytes()).to_string(), r#""a\u{200d}ö\u{202e}""#);
     }
 
     #[test]
