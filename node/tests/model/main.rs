@@ -12,7 +12,7 @@
 //!
 //! **Deliberately missing.** The finisher, which is a read that nobody waits for; forgetting in the table of
 //! operations, but for what goes with a removed record; a crash between the steps of a removal; disk faults beyond a
-//! lost promise and a lost eventual write. `docs/internals/model-checking.md` has all results.
+//! lost promise and a lost eventual write. `docs/internals/model-checking.md` sums up the results.
 //!
 //! Sources: Nadal, stateright; Lamport, *Paxos Made Simple* (2001); Herlihy and Wing, *Linearizability* (1990).
 
