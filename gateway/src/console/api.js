@@ -1,6 +1,6 @@
 // API: the node's OpenAPI description, with a curl line for each operation.
 
-import { request } from "./http.js";
+import { json, request } from "./http.js";
 import { live } from "./live.js";
 import { masthead, note, prose, table } from "./parts.js";
 
@@ -8,8 +8,8 @@ export const title = "API";
 
 /** The examples of one address write before they read, and delete last. */
 const METHODS = ["put", "get", "post", "delete"];
-/** The last part of an operation id is its time. A key soon forgets old operations, so the examples get a new time. */
-const OPERATION_TIME = /(?<="[0-9a-f]{32}\.\d+\.\d+\.)\d+/g;
+/** An operation id must be recent, and its client must belong to the user. So the examples get a new id. */
+const OPERATION_ID = /(?<=")[0-9a-f]{32}(\.\d+){3}(?=")/g;
 /** With TLS, curl logs in by the same variables as the `quorate` command. */
 const LOGIN = '--cacert "$QUORATE_AUTHORITY" -u "$QUORATE_USER:$QUORATE_PASSWORD"';
 const ORDER = "Run the `curl` lines from the top down: the first one creates the bucket `orders`, whose feed later " +
@@ -20,7 +20,8 @@ let description = null;
 export async function refresh() {
   if (description) return;
   const text = await (await request("/openapi.json")).text();
-  description = JSON.parse(text.replace(OPERATION_TIME, live.cluster.at_ms));
+  const { client } = await json("/v1/clients", { method: "POST" });
+  description = JSON.parse(text.replace(OPERATION_ID, `${client}.0.1.${live.cluster.at_ms}`));
 }
 
 export function view() {
@@ -94,8 +95,8 @@ const quoted = (text) => `'${text.replaceAll("'", "'\\''")}'`;
 
 /** A text that is optional, such as a cursor, cannot be made up, and is left out. */
 function curlBody({ content, required }) {
-  const json = content["application/json"];
-  if (json) return `--json ${quoted(JSON.stringify(json.example ?? example(json.schema)))}`;
+  const form = content["application/json"];
+  if (form) return `--json ${quoted(JSON.stringify(form.example ?? example(form.schema)))}`;
   return required && "-H 'Content-Type: text/plain' -d hello";
 }
 
