@@ -24,6 +24,11 @@ const visited = new Map();
 let opened = visit("default", "");
 const list = () => listOf(opened.bucket);
 
+// The browser then asks before a reload throws typed text away.
+addEventListener("beforeunload", (event) => {
+  if (visited.values().some(({ draft }) => draft?.isTouched)) event.preventDefault();
+});
+
 export const actions = {
   bucket: (select) => (location.hash = `keys/${select.value}`),
   level: (select) => levels.set(opened.bucket, select.value),
@@ -77,6 +82,8 @@ export async function enter(bucketPart, ...keyParts) {
   if (key) reveal();
   // The frame's refresh may still wait for the replicas of the key before.
   await Promise.all([live.cluster && opened.look().then(redraw), (!key || !list().pager.page) && list().attempt()]);
+  // Only now is the page long enough to scroll the key to the top.
+  if (key) reveal();
 }
 
 /** On a narrow screen the open key lies below the list. */

@@ -46,7 +46,7 @@ function health(level) {
     const where = groups.get(available).length < buckets.length ? ` in ${bucketWords(groups.get(available))}` : "";
     if (available === partitions) return `All ${partitions} partitions${where}.`;
     const reason = cannotReach(live.cluster);
-    return `${available} of ${partitions} partitions${where}${reason ? `: ${reason}` : ""}.`;
+    return `Serves ${available} of ${partitions} partitions${where}${reason ? `: ${reason}` : ""}.`;
   };
   return html("div", { class: "card", id: `health-${level}` },
     html("div", { class: "spread" }, levelName(level, LEVELS.indexOf(level)), badge(...state)),

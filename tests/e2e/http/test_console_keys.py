@@ -89,6 +89,7 @@ def test_a_key_is_created_changed_and_deleted_at_the_chosen_level(page, cluster,
     field(page, "Time to live").fill("2h")
     press(page, "Create")
     expect(page.locator("#seen pre")).to_have_text("milk")
+    says(page, "Created.")
     expect(page.get_by_role("link", name=key)).to_have_attribute("aria-current", "true")
     [created] = stored(cluster, key)
 
@@ -140,7 +141,7 @@ def test_below_linearizable_an_unseen_change_stays_as_a_sibling(page, cluster):
     press(page, "Delete the key")
     put(cluster, "race", b"later")
     press(page, "Delete")
-    says(page, "Deleted. The key also has a change")
+    says(page, "The key still exists. It has a change")
     assert values(cluster, "race") == ["later"]
 
 
@@ -352,6 +353,31 @@ def test_a_list_loses_the_chosen_entry_and_not_an_equal_one(page, cluster):
         press(row(page, index), "Remove")
         press(page, "Remove the entry")
         expect(page.locator("#entries pre")).to_have_text(list(left))
+
+
+def test_an_edit_never_replaces_an_entry_that_has_moved_to_its_index(page, cluster):
+    command(cluster, "RPUSH", "moving", *"xyz")
+    visit(page, cluster, "moving")
+    press(row(page, "1"), "Edit")
+    field(page, "Value").fill("Y")
+    command(cluster, "LPUSH", "moving", "w")
+    for _ in range(2):
+        with page.expect_response(re.compile("/v1/preview")):
+            press(page, "Save")
+        says(page, "Nothing was written")
+    expect(page.locator("#draft-now")).to_contain_text("has moved")
+    expect(field(page, "Value")).to_have_value("Y")
+    assert command(cluster, "LRANGE", "moving", 0, -1) == list("wxyz")
+
+
+def test_a_reload_asks_before_it_drops_typed_text(page, cluster):
+    visit(page, cluster)
+    press(page, "New key")
+    field(page, "Value").fill("an hour of work")
+    with page.expect_event("dialog") as asked:
+        page.evaluate("setTimeout(() => location.reload())")
+    asked.value.dismiss()
+    expect(field(page, "Value")).to_have_value("an hour of work")
 
 
 def test_a_large_collection_is_paged_and_keeps_its_place(page, cluster):

@@ -66,7 +66,7 @@ def test_headline_and_cards_agree_on_buckets_of_different_copies(noisy_page):
         expect(page.locator("h1")).to_have_text(headline)
         expect(page.locator(".lede")).to_contain_text(f"{missing} of 256 partitions lack a majority")
         expect(page.locator("#health-quorum .verdict")).to_have_text("in part")
-        single = f"{256 - missing} of 256 partitions in bucket single: n1 cannot reach n3."
+        single = f"Serves {256 - missing} of 256 partitions in bucket single: n1 cannot reach n3."
         expect(page.locator("#health-quorum p")).to_have_text([single, "All 256 partitions in bucket default."])
         check_looks(page)
         click(page, "Ring", "link")

@@ -8,6 +8,7 @@ import { COLLECTION_TYPE, KINDS, netstrings, summary } from "./contents.js";
 import { entryFields, typedEntry } from "./entries.js";
 import { choiceField, lineField, textField, typedBytes } from "./form.js";
 import { listOf } from "./list.js";
+import { created } from "./opened.js";
 import { Changed, hasPath, pathOf, read, replace } from "./store.js";
 import { inline, spelled } from "./text.js";
 
@@ -89,7 +90,10 @@ export function creating(opened) {
         throw new Error("This key exists already, and stays as it is. Open the key to edit it.");
       });
       listOf(place.bucket).learn(target.key, true);
-      if (!isNamed && location.hash === `#keys/${place.bucket}`) location.hash = `keys/${pathOf(target)}`;
+      if (!isNamed && location.hash === `#keys/${place.bucket}`) {
+        created.add(pathOf(target));
+        location.hash = `keys/${pathOf(target)}`;
+      }
       return "Created.";
     },
   };
@@ -128,6 +132,7 @@ export function editing(opened) {
     isEscaped,
     leaves: 1,
     view: (draft) => [
+      isMerge && note("The form begins with one sibling. Add what you need of the others: this value replaces all."),
       textField(draft, "value", isMerge ? "Merged value" : "Value", { "data-first": true }),
       lineField(draft, "type", "Content type"),
       expiryFields(draft, times),

@@ -20,6 +20,7 @@ import { block, inline, spelled } from "./text.js";
 
 /** A Redis stream is stored as a hash that has this field. An edit of its fields would break the stream. */
 const STREAM_FIELD = "\0quorate stream";
+const MOVED = "Your entry has moved or changed. Copy your text, cancel, and edit it anew. This index now holds";
 
 /**
  * The entries of what was read, at the same page as before. Plain values and siblings have none.
@@ -177,9 +178,12 @@ export function editingEntry({ kind, pager }, at) {
   const entry = /** @type {Entry} */ (pager.page?.rows[at]);
   const isIt = (/** @type {Entry} */ { name, index }) =>
     (kind === "list" ? index === entry.index : latin1(name) === latin1(entry.name));
-  // A later read may find another value here. The form shows that value, because a write then replaces it.
+  // A later read may find another value here. The form shows that value, because a write then replaces it. But in a
+  // list that may be another entry, which has moved to this index, so a write never replaces it.
   const shown = () => pager.page?.rows.find(isIt) ?? entry;
   const hasChanged = () => latin1(shown().value) !== latin1(entry.value);
+  const replaced = () => (kind === "list" ? entry : shown());
+  const now = kind === "list" ? MOVED : "The entry now holds";
   const { text, isEscaped } = spelled(entry.value);
   return {
     opener: `editEntry-${at}`,
@@ -189,10 +193,10 @@ export function editingEntry({ kind, pager }, at) {
     isEscaped,
     isLinearizable: true,
     view: (draft) => [
-      hasChanged() && html("div", { id: "draft-now" }, html("small", {}, "The entry now holds"), block(shown().value)),
+      hasChanged() && html("div", { id: "draft-now" }, html("small", {}, now), block(shown().value)),
       valueField(draft, kind, true),
     ],
-    write: (place, draft) => change(place, kind, shown(), typedEntry(draft, kind).value).then(() => "Saved."),
+    write: (place, draft) => change(place, kind, replaced(), typedEntry(draft, kind).value).then(() => "Saved."),
   };
 }
 

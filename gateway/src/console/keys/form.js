@@ -15,6 +15,7 @@ import { unspelled } from "./text.js";
  * @property {(place: import("./store.js").Place, draft: Draft) => Promise<string>} write Returns what was done.
  * @property {Record<string, string>} typed The text of each field.
  * @property {boolean} [isEscaped] Whether a backslash in a key, a name or a value begins an escape.
+ * @property {boolean} [isTouched] Whether the user has changed a field.
  * @property {boolean} [isQuestion] Whether the form only asks for consent.
  * @property {boolean} [isLinearizable] Whether the write ignores the chosen level.
  * @property {number} [leaves] How many values the key has afterwards, unless somebody else has written.
@@ -40,6 +41,7 @@ export function focusOn(...selectors) {
 export function type(draft, { name, value, checked }) {
   if (name === "escapes") draft.isEscaped = checked;
   else draft.typed[name] = value;
+  draft.isTouched = true;
 }
 
 /**

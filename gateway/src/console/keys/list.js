@@ -105,7 +105,7 @@ class KeyList {
     // The id makes each page a new element, which is scrolled to its top.
     return html("div", { id: `keys-after-${this.pager.cursors.at(-1)}` },
       html("ul", { id: "found", "data-keydown": "moveInList" }, items),
-      note(`${plural(keys.length, "key")}, listed at \`one\`.`),
+      note(`${plural(keys.length, "key")} on this page, listed at \`one\`.`),
     );
   }
 }

@@ -18,6 +18,9 @@ import { Changed, hasPath, pathOf, read } from "./store.js";
 /** The level that the user has chosen for each bucket. @type {Map<string, string>} */
 export const levels = new Map();
 
+/** The paths of keys that the form for a new key has created, until the page opens them. @type {Set<string>} */
+export const created = new Set();
+
 export class Opened {
   /** @type {import("./replicas.js").Held | null} */
   held = null;
@@ -71,6 +74,7 @@ export class Opened {
 
   async look() {
     if (!hasPath(this.key)) return;
+    if (created.delete(pathOf(this))) return this.#alone(() => this.#readAfter({ leaves: 1 }, "Created."));
     const [number, seen] = [++this.#looks, this.seen];
     const answer = await json(`/v1/replicas/${pathOf(this)}`).catch((error) => error);
     if (number !== this.#looks) return;
@@ -133,8 +137,8 @@ export class Opened {
       }
       // What was typed while the write was under way is not saved yet.
       if (JSON.stringify(draft.typed) === sent) this.draft = null;
-      this.status = ["kept", done];
       if (hasPath(this.key)) await this.#readAfter(draft, done);
+      else this.status = ["kept", done];
       if (!this.draft) focusOn(`#${draft.opener}`, "#read");
     });
   }
@@ -153,10 +157,11 @@ export class Opened {
   }
 
   /**
-   * @param {Draft} draft
+   * @param {Pick<Draft, "leaves">} draft
    * @param {string} done
    */
   async #readAfter({ leaves = Infinity }, done) {
+    this.status = ["kept", done];
     try {
       await this.#read();
     } catch (error) {
@@ -164,7 +169,8 @@ export class Opened {
       this.status = ["doubt", `${done} The read after that has failed. ${/** @type {Error} */ (error).message}`];
     }
     if (this.seen && this.seen.values.length > leaves) {
-      this.status = ["doubt", `${done} The key also has a change that you had not seen, and that change was kept.`];
+      const lead = leaves === 0 ? "The key still exists. It" : `${done} The key also`;
+      this.status = ["doubt", `${lead} has a change that you had not seen, and that change was kept.`];
     }
     this.look().then(redraw);
   }
