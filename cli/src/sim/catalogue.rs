@@ -1,9 +1,9 @@
 //! `quorate sim --catalogue FILE`: how soon each planted bug is found, and by which check.
 //!
-//! - First a clean campaign: checks that cry wolf would find every bug. If it fails, nothing is written.
+//! - First a campaign without a bug, since false alarms would count as finds. If it fails, nothing is written.
 //! - Then, for every bug, trials in ranges of seeds of their own, each up to the first seed that fails, under the
 //!   workload that shows it.
-//! - *Upon a bug that chance comes to too seldom*: no trials; its script is played, and the table names it.
+//! - *Upon a bug that random runs seldom find*: no trials; its script is played, and the table names it.
 //! - *Upon a bug that no trial found, and no script*: the table says so, and the exit is 9.
 //!
 //! The table depends on the code and the arguments alone: whoever runs the command again gets the same file.
