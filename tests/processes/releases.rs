@@ -4,6 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -21,14 +22,23 @@ const PORT: u16 = 24600;
 struct Fixture {
     release: &'static str,
     home: TempDir,
+    /// Further options of each node.
+    options: Vec<String>,
 }
 
 impl Fixture {
     fn unpack(release: &'static str, archive: &str) -> Self {
-        let fixture = Self { release, home: tempfile::tempdir().expect("a temporary directory") };
+        let fixture = Self { release, home: tempfile::tempdir().expect("a temporary directory"), options: Vec::new() };
         let tar = Command::new("tar").arg("xzf").arg(fixture.file(archive)).current_dir(fixture.home.path()).status();
         assert!(tar.expect("tar runs").success());
         fixture
+    }
+
+    /// Sets the clocks of the nodes to a time, in seconds since 1970.
+    fn at(self, seconds: i64) -> Self {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs().cast_signed();
+        let faults = json!({"links": {}, "skew_ms": (seconds - now) * 1_000});
+        Self { options: vec!["--enable-faults".into(), format!("--initial-faults={faults}")], ..self }
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -68,6 +78,7 @@ impl Fixture {
     fn spawn(&self, node: &str) -> Server {
         let (config, data_dir) = (self.path(&format!("{node}.toml")), self.path(node));
         let arguments = ["server", "--config", &config, "--set", &format!("node.data_dir={data_dir:?}")];
+        let arguments = Vec::from_iter(arguments.into_iter().chain(self.options.iter().map(String::as_str)));
         Server::spawn(&arguments, Path::new(&self.path(&format!("{node}.log"))))
     }
 
@@ -134,17 +145,27 @@ async fn verify(fixture: &Fixture, seeds: &str, expected: &Value) {
     }
 }
 
-/// Starts the nodes of a release on their data and asks them everything. Then kills them: the next start, too, must
-/// find the data.
+/// Waits for the addresses of a fixture's nodes, which the test of another checkout may be using. They are free for
+/// this test until it drops the first value.
+async fn claim(network: &str) -> (impl Sized, [String; 3]) {
+    let (turn, room) = (heavy_turn().await, room_for(3).await);
+    let listen = async || TcpListener::bind(format!("{network}.9:{PORT}")).map_err(|error| error.to_string());
+    let listener = eventually("no other test uses the addresses", listen).await;
+    ((listener, room, turn), [1, 2, 3].map(|node| format!("{network}.{node}:{PORT}")))
+}
+
+/// Whether a line of `expected.jsonl` holds only for the seven days that the fixture's change feed is kept.
+fn ages(expected: &Value) -> bool {
+    words(&expected["run"]).contains(&"./followed.cursor")
+}
+
+/// Starts the nodes of a release on their data and asks them everything that does not [age](ages). Then kills them: the
+/// next start, too, must find the data.
 async fn opens_whole(release: &'static str, network: &str) -> Fixture {
-    let _turn = heavy_turn().await;
-    let _room = room_for(3).await;
-    // The test of another checkout may run on this machine. Who listens here may use the network.
-    let claim = async || TcpListener::bind(format!("{network}.9:{PORT}")).map_err(|error| error.to_string());
-    let _claim = eventually("no other test uses the addresses", claim).await;
+    let (_claim, addresses) = claim(network).await;
     let fixture = Fixture::unpack(release, "cluster.tar.gz");
-    let addresses = [1, 2, 3].map(|node| format!("{network}.{node}:{PORT}"));
-    let (seeds, expected) = (addresses.join(","), fixture.expected());
+    let (seeds, mut expected) = (addresses.join(","), fixture.expected());
+    expected.retain(|expected| !ages(expected));
     for expected in [&expected[..], &expected[..1]] {
         let servers = fixture.start(&addresses, "all").await;
         for expected in expected {
@@ -186,6 +207,33 @@ async fn directories_of_format_15_hold_everything() {
     let fixture = opens_whole("b200b1e", "127.81.15").await;
     let identity = fs::read_to_string(fixture.path("n1/identity")).expect("readable");
     assert!(identity.contains("\"format\": 15,"), "the last release still opens it");
+}
+
+#[tokio::test]
+async fn a_saved_cursor_goes_on_while_its_feed_is_kept_and_is_told_of_the_gap_afterwards() {
+    const DAY: i64 = 86_400;
+    for (release, network, written) in
+        [("4fd0f34", "127.81.14", 1_798_972_428), ("b200b1e", "127.81.15", 1_799_187_060)]
+    {
+        let (_claim, addresses) = claim(network).await;
+        let (fixture, seeds) = (Fixture::unpack(release, "cluster.tar.gz").at(written + 6 * DAY), addresses.join(","));
+        let (saved, copy) = (fixture.path("followed.cursor"), fixture.path("copy.cursor"));
+        fs::copy(&saved, &copy).expect("writable");
+        let servers = fixture.start(&addresses, "all").await;
+        verify(&fixture, &seeds, &fixture.expected().into_iter().find(ages).expect("a saved cursor")).await;
+        for server in servers {
+            server.kill().await;
+        }
+
+        let fixture = fixture.at(written + 8 * DAY);
+        let _servers = fixture.start(&addresses, "all").await;
+        eventually("the nodes have removed the old entries", async || {
+            fs::copy(&copy, &saved).expect("writable");
+            let ran = run(&["feed", "--bucket", "followed", "--once", "--cursor", &saved, "--cluster", &seeds]).await;
+            seen(ran.code == Some(1) && ran.to_string().contains("the feed has a gap"), ran.to_string())
+        })
+        .await;
+    }
 }
 
 #[tokio::test]
@@ -258,12 +306,8 @@ async fn kill_at(mut server: Server, line: &str) {
 /// follow while the node serves. The unit tests of the store kill it after each page of an index, and at each step of
 /// format 1.
 async fn is_migrated_through_kills_and_with_a_member_down(release: &'static str, network: &str) {
-    let (_turn, _room) = (heavy_turn().await, room_for(3).await);
-    let claim = async || TcpListener::bind(format!("{network}.9:{PORT}")).map_err(|error| error.to_string());
-    let _claim = eventually("no other test uses the addresses", claim).await;
-    let fixture = Fixture::unpack(release, "cluster.tar.gz");
-    let addresses = [1, 2, 3].map(|node| format!("{network}.{node}:{PORT}"));
-    let seeds = addresses.join(",");
+    let (_claim, addresses) = claim(network).await;
+    let (fixture, seeds) = (Fixture::unpack(release, "cluster.tar.gz"), addresses.join(","));
 
     ["n1", "n2"].into_iter().for_each(|node| fixture.forget_place(node));
 
