@@ -42,9 +42,12 @@ export const actions = {
   find(form, { submitter }) {
     if (submitter?.name !== "open") return list().find();
     location.hash = `keys/${opened.bucket}/${encoded(unspelled(list().typed))}`;
+    reveal();
   },
   turnKeys: ({ value }) => list().attempt(() => list().pager.turn(value)),
   moveInList,
+  // The address stays the same if the key is open already.
+  reveal,
 
   read: () => opened.read(),
   unfold: ({ value }) => opened.unfolded.delete(value) || opened.unfolded.add(value),
@@ -54,7 +57,7 @@ export const actions = {
   keep: ({ value }) => opened.begin(keeping(opened, Number(value))),
   delete: () => opened.begin(deleting(opened)),
   add: () => opened.begin(adding(opened.entries)),
-  editEntry: ({ value }) => opened.begin(editingEntry(opened.entries, Number(value))),
+  editEntry: ({ value }) => opened.begin(editingEntry(opened, Number(value))),
   removeEntry: ({ value }) => opened.begin(removingEntry(opened.entries, Number(value))),
 
   type: (form, { target }) => opened.draft && type(opened.draft, target),
@@ -82,7 +85,7 @@ export async function enter(bucketPart, ...keyParts) {
   if (key) reveal();
   // The frame's refresh may still wait for the replicas of the key before.
   await Promise.all([live.cluster && opened.look().then(redraw), (!key || !list().pager.page) && list().attempt()]);
-  // Only now is the page long enough to scroll the key to the top.
+  // The list of keys may have grown above the key.
   if (key) reveal();
 }
 

@@ -141,7 +141,7 @@ def test_below_linearizable_an_unseen_change_stays_as_a_sibling(page, cluster):
     press(page, "Delete the key")
     put(cluster, "race", b"later")
     press(page, "Delete")
-    says(page, "The key still exists. It has a change")
+    says(page, "What you had seen is deleted. The key still exists. It has a change")
     assert values(cluster, "race") == ["later"]
 
 
@@ -170,6 +170,75 @@ def test_at_linearizable_an_unseen_change_refuses_the_write(page, cluster, is_re
     says(page, "Nothing was written")
     expect(page.locator("#draft")).to_have_count(0)
     assert values(cluster, key) == ["Cy"]
+
+
+@pytest.mark.parametrize(("level", "button"), [("linearizable", "Save"), ("quorum", "Read again")])
+def test_a_form_shows_a_later_read_and_keeps_its_expiry_and_content_type(page, cluster, level, button):
+    key = f"later:{level}"
+    put(cluster, key, b"old")
+    page.set_viewport_size({"width": 390, "height": 800})
+    visit(page, cluster, key, level)
+    press(page, "Edit the value")
+    field(page, "Value").fill("mine")
+    path = f"/v1/kv/default/{key}?level=all&expires_ms={YEAR_2100}"
+    call(cluster, "PUT", path, b"theirs", {"Content-Type": "text/csv"})
+    press(page, button)
+    expect(page.locator("#draft-now pre")).to_have_text("theirs")
+    expect(field(page, "Content type")).to_have_value("text/csv")
+    page.get_by_role("button", name="Save").scroll_into_view_if_needed()
+    expect(page.locator("#draft-now pre")).to_be_in_viewport()
+    press(page, "Save")
+    says(page, "Saved.")
+    [saved] = stored(cluster, key)
+    assert (saved["value"], saved["content_type"], saved["expires_ms"]) == ("mine", "text/csv", YEAR_2100)
+
+
+def test_a_later_read_leaves_the_fields_that_the_user_has_changed(page, cluster):
+    put(cluster, "typed", b"old")
+    visit(page, cluster, "typed")
+    press(page, "Edit the value")
+    field(page, "Content type").fill("text/html")
+    call(cluster, "PUT", "/v1/kv/default/typed?level=all", b"theirs", {"Content-Type": "text/csv"})
+    press(page, "Read again")
+    expect(page.locator("#draft-now")).to_contain_text("text/csv")
+    call(cluster, "DELETE", "/v1/kv/default/typed?level=all")
+    press(page, "Read again")
+    expect(page.locator("#draft-now")).to_contain_text("The key is gone")
+    press(page, "Save")
+    says(page, "Saved.")
+    assert [(it["value"], it["content_type"]) for it in stored(cluster, "typed")] == [("old", "text/html")]
+
+
+@pytest.mark.parametrize("removed", [["city"], ["city", "name"]])
+def test_the_form_of_a_removed_entry_says_what_to_do(page, cluster, removed):
+    key = f"address:{len(removed)}"
+    command(cluster, "HSET", key, "city", "Oslo", "name", "Ann")
+    visit(page, cluster, key)
+    press(row(page, "city"), "Edit")
+    field(page, "Value").fill("Bergen")
+    command(cluster, "HDEL", key, *removed)
+    press(page, "Save")
+    says(page, "Nothing was written")
+    expect(page.locator("#draft-now")).to_contain_text("add it anew")
+    expect(field(page, "Value")).to_have_value("Bergen")
+
+
+def test_on_a_phone_a_chosen_key_comes_into_view_even_if_it_is_open(page, cluster):
+    for number in range(30):
+        put(cluster, f"phone:{number:02}", b"near")
+    page.set_viewport_size({"width": 390, "height": 800})
+    visit(page, cluster)
+    page.get_by_label("Key or prefix").fill("phone:")
+    press(page, "Find")
+    expect(page.locator("#found a")).to_have_count(30)
+    page.get_by_label("Key or prefix").fill("phone:01")
+    link, button = page.get_by_role("link", name="phone:00"), page.get_by_role("button", name="Open this key")
+    for opener, key in [(link, "phone:00"), (link, "phone:00"), (button, "phone:01"), (button, "phone:01")]:
+        page.evaluate("scrollTo(0, 0)")
+        opener.click()
+        expect(page.locator("#key-title h2")).to_have_text(key)
+        expect(page.locator("#seen pre")).to_be_in_viewport()
+        assert page.locator("#key-title").bounding_box()["y"] < 400
 
 
 def test_a_bucket_of_linearizable_writes_begins_at_its_level(page, cluster):

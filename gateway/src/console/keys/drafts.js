@@ -4,11 +4,12 @@
 import { live } from "../live.js";
 import { note } from "../parts.js";
 import { beginLog } from "./commands.js";
-import { COLLECTION_TYPE, KINDS, netstrings, summary } from "./contents.js";
+import { COLLECTION_TYPE, KINDS, areSame, netstrings, summary } from "./contents.js";
 import { entryFields, typedEntry } from "./entries.js";
 import { choiceField, lineField, textField, typedBytes } from "./form.js";
 import { listOf } from "./list.js";
 import { created } from "./opened.js";
+import { content, facts } from "./replicas.js";
 import { Changed, hasPath, pathOf, read, replace } from "./store.js";
 import { inline, spelled } from "./text.js";
 
@@ -112,31 +113,56 @@ async function create(place, draft) {
   await replace(place, before, written);
 }
 
+/** The newest content type and the latest expiry of some values, as the fields of a form. @param {Value[]} values */
+function settingsOf(values) {
+  const type = values.findLast(({ kind, content_type }) => kind === "value" && content_type)?.content_type ?? "";
+  const latest = Math.max(...values.map(({ expires_ms }) => expires_ms ?? Infinity));
+  return { type, expiry: Number.isFinite(latest) ? `${latest}` : "never" };
+}
+
+/** What a write would replace, for a form that began with something else. @param {Value[]} values */
+function changeNotice(values) {
+  const words = values.length > 0 ? "Saving replaces what the key holds now:" : "The key is gone. Saving creates it.";
+  return html("div", { id: "draft-now" },
+    html("small", {}, words),
+    values.map((value) => [content(value, true), facts(value)]),
+  );
+}
+
 /**
- * Edits a value, or merges siblings. The form begins with the newest value and content type, and the latest expiry.
+ * Edits a value, or merges siblings. The form begins with the newest value. A later read is shown above the button that
+ * saves, and its content type and expiry go into the fields that the user has not changed.
  * @param {Opened} opened
  * @returns {Draft}
  */
 export function editing(opened) {
   const { values } = shown(opened);
-  const plain = values.filter(({ kind }) => kind === "value");
-  const { text, isEscaped } = spelled(plain.at(-1)?.bytes ?? new Uint8Array());
-  const times = [...new Set(values.flatMap(({ expires_ms }) => expires_ms ?? []))].sort((a, b) => b - a);
-  const expiry = values.every(({ expires_ms }) => expires_ms) ? `${times[0]}` : "never";
+  const { text, isEscaped } = spelled(values.findLast(({ kind }) => kind === "value")?.bytes ?? new Uint8Array());
+  const times = new Set(values.flatMap(({ expires_ms }) => expires_ms ?? []));
+  /** @type {Record<string, string>} */
+  let settings = settingsOf(values);
   const isMerge = values.length > 1;
   return {
     opener: "edit",
     title: isMerge ? `Merge ${plural(values.length, "sibling")}` : "Edit the value",
     verb: isMerge ? "Replace the siblings" : "Save",
-    typed: { value: text, type: plain.findLast(({ content_type }) => content_type)?.content_type ?? "", expiry },
+    typed: { value: text, ...settings },
     isEscaped,
     leaves: 1,
     view: (draft) => [
       isMerge && note("The form begins with one sibling. Add what you need of the others: this value replaces all."),
       textField(draft, "value", isMerge ? "Merged value" : "Value", { "data-first": true }),
       lineField(draft, "type", "Content type"),
-      expiryFields(draft, times),
+      expiryFields(draft, [...times].sort((a, b) => b - a)),
+      opened.seen && !areSame(opened.seen.values, values) && changeNotice(opened.seen.values),
     ],
+    follow(now) {
+      if (now.length === 0) return;
+      for (const { expires_ms } of now) if (expires_ms) times.add(expires_ms);
+      const before = settings;
+      settings = settingsOf(now);
+      for (const name in settings) if (this.typed[name] === before[name]) this.typed[name] = settings[name];
+    },
     async write(place, draft) {
       await replace(place, shown(opened), { ...typedContent(draft), ...typedExpiry(draft) });
       return "Saved.";

@@ -21,6 +21,7 @@ import { block, inline, spelled } from "./text.js";
 /** A Redis stream is stored as a hash that has this field. An edit of its fields would break the stream. */
 const STREAM_FIELD = "\0quorate stream";
 const MOVED = "Your entry has moved or changed. Copy your text, cancel, and edit it anew. This index now holds";
+const GONE = "Your entry is no longer on this page. If it was removed, copy your text, cancel, and add it anew.";
 
 /**
  * The entries of what was read, at the same page as before. Plain values and siblings have none.
@@ -170,17 +171,19 @@ export function adding({ kind }) {
 }
 
 /**
- * @param {Entries} entries
+ * @param {Opened} opened
  * @param {number} at The row on the page.
  * @returns {Draft}
  */
-export function editingEntry({ kind, pager }, at) {
+export function editingEntry(opened, at) {
+  const { kind, pager } = /** @type {Entries} */ (opened.entries);
   const entry = /** @type {Entry} */ (pager.page?.rows[at]);
   const isIt = (/** @type {Entry} */ { name, index }) =>
     (kind === "list" ? index === entry.index : latin1(name) === latin1(entry.name));
   // A later read may find another value here. The form shows that value, because a write then replaces it. But in a
   // list that may be another entry, which has moved to this index, so a write never replaces it.
-  const shown = () => pager.page?.rows.find(isIt) ?? entry;
+  const found = () => (opened.entries?.kind === kind ? opened.entries.pager.page?.rows.find(isIt) : undefined);
+  const shown = () => found() ?? entry;
   const hasChanged = () => latin1(shown().value) !== latin1(entry.value);
   const replaced = () => (kind === "list" ? entry : shown());
   const now = kind === "list" ? MOVED : "The entry now holds";
@@ -193,6 +196,7 @@ export function editingEntry({ kind, pager }, at) {
     isEscaped,
     isLinearizable: true,
     view: (draft) => [
+      !found() && html("div", { id: "draft-now" }, html("small", {}, GONE)),
       hasChanged() && html("div", { id: "draft-now" }, html("small", {}, now), block(shown().value)),
       valueField(draft, kind, true),
     ],

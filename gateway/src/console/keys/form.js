@@ -13,6 +13,7 @@ import { unspelled } from "./text.js";
  * @property {string} verb The text of the button that submits.
  * @property {(draft: Draft) => unknown} view The fields.
  * @property {(place: import("./store.js").Place, draft: Draft) => Promise<string>} write Returns what was done.
+ * @property {(values: import("./contents.js").Value[]) => void} [follow] Takes a later read into the fields.
  * @property {Record<string, string>} typed The text of each field.
  * @property {boolean} [isEscaped] Whether a backslash in a key, a name or a value begins an escape.
  * @property {boolean} [isTouched] Whether the user has changed a field.

@@ -104,7 +104,7 @@ class KeyList {
     const items = parts.map((part, at) => html("li", { id: `listed-${part}` }, link(part, at)));
     // The id makes each page a new element, which is scrolled to its top.
     return html("div", { id: `keys-after-${this.pager.cursors.at(-1)}` },
-      html("ul", { id: "found", "data-keydown": "moveInList" }, items),
+      html("ul", { id: "found", "data-keydown": "moveInList", "data-click": "reveal" }, items),
       note(`${plural(keys.length, "key")} on this page, listed at \`one\`.`),
     );
   }

@@ -109,6 +109,7 @@ export class Opened {
     const entries = entriesOf(this, seen.values);
     await entries?.pager.load();
     Object.assign(this, { seen, entries, isOutdated: false, isInDoubt: false });
+    this.draft?.follow?.(seen.values);
     listOf(this.bucket).learn(this.key, seen.values.length > 0);
   }
 
@@ -169,7 +170,7 @@ export class Opened {
       this.status = ["doubt", `${done} The read after that has failed. ${/** @type {Error} */ (error).message}`];
     }
     if (this.seen && this.seen.values.length > leaves) {
-      const lead = leaves === 0 ? "The key still exists. It" : `${done} The key also`;
+      const lead = leaves === 0 ? "What you had seen is deleted. The key still exists. It" : `${done} The key also`;
       this.status = ["doubt", `${lead} has a change that you had not seen, and that change was kept.`];
     }
     this.look().then(redraw);
