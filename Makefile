@@ -30,10 +30,6 @@ QUIET := $(if $(findstring s,$(firstword -$(MAKEFLAGS))),--quiet)
 LOCKED := $(if $(CI),--locked)
 
 IN_PROFILE := --profile $(PROFILE) $(LOCKED)
-# rustc is a tenth faster with huge pages, which many systems give only on request.
-COMPILE := MALLOC_CONF=thp:always,metadata_thp:always cargo
-# On two cores, a third job lets the last crate begin while those before it still generate code.
-JOBS := $(if $(CARGO_BUILD_JOBS),,$(if $(filter 2,$(shell nproc)),--jobs 3))
 # What runs for hours is always optimised.
 LONG_TEST := cargo test --release $(LOCKED)
 BASE := HEAD
@@ -167,7 +163,7 @@ binary:
 test-binary: export BUILD_BESIDE_ROCKSDB := $(PROFILE)
 test-binary: prepare
 	@[[ -e "$(BINARY)" ]] || echo 'quorate: the first build takes some minutes' >&2
-	$(COMPILE) build $(IN_PROFILE) $(JOBS) $(QUIET) </dev/null
+	cargo build $(IN_PROFILE) $(QUIET) </dev/null
 
 clients: prepare
 	@WHEEL_PROFILE=dev $(MAKE) --no-print-directory wheel
@@ -175,7 +171,7 @@ clients: prepare
 	scripts/cargo-shop test --no-run $(QUIET)
 
 build-tests: prepare
-	$(COMPILE) test $(IN_PROFILE) $(QUIET) --no-run </dev/null
+	cargo test $(IN_PROFILE) $(QUIET) --no-run </dev/null
 
 previous:
 	@scripts/build-release </dev/null
